@@ -78,8 +78,8 @@ pub(crate) fn tag_values<'a>(values: &'a [TagValue], stats: &ScanStats) -> LlmTa
 }
 
 fn metrics(stats: &ScanStats) -> Map<String, Json> {
-    let bytes = (stats.bytes > 0).then(|| ("inspectedBytes".to_owned(), stats.bytes.into()));
-    bytes.into_iter().collect()
+    let bytes = stats.inspected_bytes();
+    (bytes > 0).then(|| ("inspectedBytes".to_owned(), bytes.into())).into_iter().collect()
 }
 
 fn service(resource_spans: &ResourceSpans) -> Json {

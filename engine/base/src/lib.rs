@@ -12,6 +12,7 @@
 //! | [`metrics`] | makes and registers the metrics of the process |
 //! | [`pattern`] | compiles regular expressions within bounded memory |
 //! | [`stop`] | ends work whose client has left |
+//! | [`store_reads`] | attributes object store reads to queries |
 //! | [`text`] | reads text files in the encodings in which people save them |
 //! | [`yaml`] | parses YAML within limits on its size and depth |
 
@@ -24,6 +25,7 @@ pub mod memory;
 pub mod metrics;
 pub mod pattern;
 pub mod stop;
+pub mod store_reads;
 pub mod tenant;
 pub mod text;
 pub mod time;

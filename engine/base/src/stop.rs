@@ -15,7 +15,10 @@ use std::sync::{
 use futures::{Stream, StreamExt, stream};
 use tokio::task::JoinSet;
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::{
+    error::{Error, ErrorKind, Result},
+    store_reads::StoreReads,
+};
 
 /// The number of rows that a loop may handle between two checks. Handling them takes some tens of
 /// microseconds to a millisecond.
@@ -84,6 +87,7 @@ pub fn check() -> Result<()> {
 pub async fn spawned<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
+    let work = StoreReads::current().count(Box::pin(work));
     // A new task does not inherit the stop signal, so pass it on. Otherwise the work would go on
     // after the client has left.
     let mut task = JoinSet::new();

@@ -227,7 +227,7 @@ pub fn plan_over(
         let plan = lower_metrics(pipeline, function, sources, intervals, &detail, partitions)?;
         operands.push(OperandPlan { key, function: function.clone(), plan: Some(plan) });
     }
-    let mut read = sources.metrics.snapshot();
+    let mut read = ScanStats::default();
     set_block_totals(&mut read, opened);
     read.oversized_trace =
         sources.oversized.first().copied().filter(|_| !counts_single_spans(&query, &detail));
@@ -236,7 +236,8 @@ pub fn plan_over(
     Ok(MetricsPlan { query, detail, operands, row_groups, read })
 }
 
-/// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan.
+/// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan. The
+/// statistics leave out those of `sources`, which several queries may share.
 pub async fn metrics_over(
     mut sources: Arc<SourceSet>,
     request: &MetricsRequest,

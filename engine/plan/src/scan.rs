@@ -415,7 +415,7 @@ impl ExecutionPlan for SourceScanExec {
                 .chain(self.running.clone().finish(partition))
                 .boxed();
         }
-        let batches = batches.map_err(Into::into);
+        let batches = self.metrics.store.count_stream(batches).map_err(Into::into);
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.work.schema(), batches)))
     }
 }

@@ -355,7 +355,10 @@ impl ScanBatches {
             move |number: usize| {
                 let deadline = deadline.clone();
                 let (scan_batches, work, metrics) = (self.clone(), work.clone(), metrics.clone());
-                async move { scan_batches.open(&*work, number, deadline.as_ref(), &metrics).await }
+                let reads = metrics.store.clone();
+                reads.count(async move {
+                    scan_batches.open(&*work, number, deadline.as_ref(), &metrics).await
+                })
             }
         };
         let first = reads_ahead.then(|| SpawnedTask::spawn(opening(0)));

@@ -259,7 +259,8 @@ impl ExecutionPlan for ShardExec {
             stream::once(
                 async move { Ok(of_report(&plan.schema(), &report(&plan, &sources).await?)?) },
             );
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), results.chain(last))))
+        let batches = self.sources.metrics.store.count_stream(results.chain(last));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 }
 

@@ -28,6 +28,15 @@ pub fn metrics_set(metrics: &ScanMetrics) -> MetricsSet {
     set
 }
 
+/// Returns the last line of `explain` with `analyze`, from the reads of `planning` and of all `nodes`.
+pub fn store_totals(planning: &ScanStats, nodes: &ScanStats) -> String {
+    let all = planning.plus(nodes);
+    format!(
+        "\nObject store: {} requests, {} bytes (planning: {} requests, {} bytes)\n",
+        all.store_requests, all.store_bytes, planning.store_requests, planning.store_bytes
+    )
+}
+
 /// Returns the sum of the counters of all nodes of `plan`.
 pub fn stats_of_plan(plan: &Arc<dyn ExecutionPlan>) -> ScanStats {
     let own = plan.metrics().map(|set| {

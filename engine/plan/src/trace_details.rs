@@ -495,6 +495,7 @@ impl ExecutionPlan for TraceDetailsExec {
                 }
             }
         });
+        let batches = self.metrics.store.count_stream(batches);
         Ok(Box::pin(RecordBatchStreamAdapter::new(SCHEMA.clone(), batches)))
     }
 }

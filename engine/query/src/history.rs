@@ -208,8 +208,8 @@ impl Drop for RunningQuery {
                 query = query.text,
                 blocks = query.stats.blocks,
                 spans = query.stats.spans,
-                bytes = query.stats.bytes,
-                requests = query.stats.reads,
+                bytes = query.stats.inspected_bytes(),
+                requests = query.stats.store_requests,
                 error = query.error,
                 "slow query"
             );

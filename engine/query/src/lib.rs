@@ -39,11 +39,16 @@ pub struct ScanStats {
     pub traces: u64,
     /// Spans that were examined: the rows of all row groups that were read.
     pub spans: u64,
-    /// Compressed bytes read from blocks.
+    /// Compressed bytes of the columns and rollups that were scanned, from the store or from a cache.
     pub bytes: u64,
-    /// Reads from blocks. Each is one request to the object store, or several at the same time if
-    /// the bytes lie far apart.
+    /// The reads of these bytes. Each takes at most one round of requests.
     pub reads: u64,
+    /// All bytes that the object store has sent, including those for planning and of indexes.
+    #[serde(default)]
+    pub store_bytes: u64,
+    /// The requests for these bytes, without retries and hedged requests.
+    #[serde(default)]
+    pub store_requests: u64,
     /// Blocks that the query opened. Searches and metrics queries also open blocks up to an hour
     /// outside of their time window, because these may have further spans of matching traces. For a
     /// request for a single trace, this number and `block_bytes` are 0.
@@ -78,6 +83,11 @@ pub struct ScanStats {
 }
 
 impl ScanStats {
+    /// Returns the bytes that the store has sent, or the scanned bytes if caches have made these more.
+    pub fn inspected_bytes(&self) -> u64 {
+        self.bytes.max(self.store_bytes)
+    }
+
     /// Adds the figures of two queries.
     pub fn plus(&self, other: &Self) -> Self {
         Self {
@@ -85,6 +95,8 @@ impl ScanStats {
             spans: self.spans + other.spans,
             bytes: self.bytes + other.bytes,
             reads: self.reads + other.reads,
+            store_bytes: self.store_bytes + other.store_bytes,
+            store_requests: self.store_requests + other.store_requests,
             blocks: self.blocks + other.blocks,
             block_bytes: self.block_bytes + other.block_bytes,
             row_groups: self.row_groups + other.row_groups,

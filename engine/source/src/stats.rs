@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use skein_base::store_reads::StoreReads;
 use skein_query::ScanStats;
 
 /// The reason why a row group was not read.
@@ -42,6 +43,8 @@ const PRUNED: [&str; 6] = [
 /// The counters of a plan node, or of opening its sources.
 #[derive(Debug, Default)]
 pub struct ScanMetrics {
+    /// The requests to the object store. The owner of the counters runs its work in this scope.
+    pub store: StoreReads,
     rows: AtomicU64,
     blocks: AtomicU64,
     block_bytes: AtomicU64,
@@ -144,6 +147,7 @@ impl ScanMetrics {
         for (counter, count) in counters {
             counter.fetch_add(count, Relaxed);
         }
+        self.store.add(stats.store_requests, stats.store_bytes);
     }
 
     /// Returns the number of rows that went to the next node.
@@ -173,7 +177,9 @@ impl ScanMetrics {
             ("requests", &self.reads),
         ];
         let counters = counters.into_iter().chain(PRUNED.into_iter().zip(&self.pruned));
-        counters.map(|(name, counter)| (name, counter.load(Relaxed)))
+        let store =
+            [("store_bytes", self.store.bytes()), ("store_requests", self.store.requests())];
+        counters.map(|(name, counter)| (name, counter.load(Relaxed))).chain(store)
     }
 
     /// Returns the counters so far.
@@ -194,6 +200,8 @@ pub fn stats_of_counters(count: impl Fn(&str) -> u64) -> ScanStats {
         spans: count("spans_scanned"),
         bytes: count("bytes_read"),
         reads: count("requests"),
+        store_bytes: count("store_bytes"),
+        store_requests: count("store_requests"),
         row_groups: count("row_groups_read"),
         row_groups_cached: count("row_groups_cached"),
         row_groups_in_sample: count("row_groups_in_sample"),

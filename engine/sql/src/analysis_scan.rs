@@ -147,7 +147,7 @@ impl ExecutionPlan for AnalysisExec {
             metrics.output(batch.num_rows());
             memory.attach(batch)
         };
-        let batches = stream::once(batch.map_err(DataFusionError::from));
+        let batches = stream::once(self.metrics.store.count(batch).map_err(DataFusionError::from));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 }

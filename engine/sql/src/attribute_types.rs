@@ -326,7 +326,9 @@ pub(super) async fn run_probe(
     let premises = Arc::new(Premises { attributes, ..Premises::default() });
     let own = SessionParts { premises, ..parts.clone() };
     let statement = SqlStatement::prepare(parts.sources.tenant(), own, text).await?;
-    let batches: Vec<_> = statement.started(None).await?.batches.try_collect().await?;
+    let rows = statement.started(None).await?;
+    let batches: Vec<_> = rows.batches.try_collect().await?;
+    rows.cost.count_as_planning();
     let columns = batches.iter().flat_map(|batch| batch.columns());
     Ok(columns.flat_map(|it| it.as_primitive::<Int64Type>().values().to_vec()).collect())
 }

@@ -292,6 +292,7 @@ fn reservation(partition: &Partition) -> Reservation {
 /// Counts the requests of `stats` for the scan. Its row groups and spans would count a second time.
 fn count_requests(partition: &Partition, stats: &ScanStats) {
     let (bytes, reads) = (stats.bytes, stats.reads);
+    partition.metrics.store.add(stats.store_requests, stats.store_bytes);
     partition.metrics.add(&ScanStats { bytes, reads, ..ScanStats::default() });
 }
 

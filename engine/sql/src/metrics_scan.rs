@@ -384,6 +384,7 @@ impl ExecutionPlan for SqlMetricsExec {
                 })
                 .try_flatten()
                 .map(|batch: Result<RecordBatch>| Ok(batch?));
+        let batches = self.metrics.store.count_stream(batches);
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), batches)))
     }
 }

@@ -186,6 +186,12 @@ pub struct SqlCost {
 }
 
 impl SqlCost {
+    /// Counts the store reads of a finished probe for the statement that shares its sources.
+    pub(crate) fn count_as_planning(&self) {
+        let stats = stats_of_plan(&self.plan);
+        self.sources.metrics.store.add(stats.store_requests, stats.store_bytes);
+    }
+
     /// Returns the counters so far.
     pub fn stats(&self) -> BoxFuture<'_, Result<ScanStats>> {
         Box::pin(async move {
@@ -540,6 +546,11 @@ impl SqlStatement {
         Ok(all)
     }
 
+    /// Adds the store reads of planning to the cost of the statement.
+    pub fn add_planning_reads(&self, requests: u64, bytes: u64) {
+        self.parts.sources.metrics.store.add(requests, bytes);
+    }
+
     /// Runs the statement. Errors: `Invalid` for parameters that are missing or have a wrong type.
     pub fn run(mut self, parameters: Option<ParamValues>) -> BoxFuture<'static, Result<SqlRows>> {
         Box::pin(async move {
@@ -580,7 +591,7 @@ impl SqlStatement {
 
     async fn start(self, parameters: Option<ParamValues>) -> Result<SqlRows> {
         let Self { limits, parts: SessionParts { sources, .. }, memory, .. } = self.clone();
-        let plan = self.physical(parameters).await?;
+        let plan = sources.metrics.store.count(Box::pin(self.physical(parameters))).await?;
         let deadline = deadline_of(&plan, &limits);
         let plan = guarded(plan).map_err(sql_error)?;
         let runtime = limits.runtime(&self.parts.runtime)?;

@@ -73,7 +73,7 @@ use skein_base::{error::Result, memory::Reservation, tenant::TenantId};
 use skein_catalog::Catalog;
 use skein_plan::run_search::note_oversized;
 use skein_query::{
-    MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,
+    MetricsRequest, MetricsResult, QueryService, ScanStats, SearchRequest, SearchResult, TagNames,
     TagNamesRequest, TagValues, TagValuesRequest, TraceRequest, TraceResult,
     history::{Language, QueryLog},
     progress::Progress,
@@ -109,7 +109,7 @@ use crate::{
         pace::with_pace,
         run_metrics::{InProcess, metrics_over, plan_over, row_groups_of},
         run_search::{SearchProgress, collect_results},
-        stats::stats_of_plan,
+        stats::{stats_of_plan, store_totals},
         tenant_series::{TenantSeries, sum_of_tenants},
     },
     sql::{SqlLimits, SqlStatement, block_choice::BlockNeed, llm_prices::Price},
@@ -289,7 +289,8 @@ impl Engine {
         analyze: bool,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
-            let SearchPlan { logical, plan, .. } = self.plan_search(tenant, request).await?;
+            let SearchPlan { logical, plan, sources, .. } =
+                self.plan_search(tenant, request).await?;
             let logical = logical.display_indent();
             if !analyze {
                 return Ok(format!(
@@ -299,8 +300,9 @@ impl Engine {
             }
             self.execute(&plan).await?;
             Ok(format!(
-                "{logical}\n\n{}",
-                DisplayableExecutionPlan::with_metrics(&*plan).indent(true)
+                "{logical}\n\n{}{}",
+                DisplayableExecutionPlan::with_metrics(&*plan).indent(true),
+                store_totals(&sources.metrics.snapshot(), &stats_of_plan(&plan))
             ))
         })
     }
@@ -314,6 +316,7 @@ impl Engine {
         Box::pin(async move {
             let sources = self.sources_of_metrics(tenant, request).await?;
             let (opened, mut text) = (sources.sources().await?, String::new());
+            let mut read = ScanStats::default();
             for operand in plan_over(&sources, opened, request, self.settings.partitions)?.operands
             {
                 let Some(plan) = operand.plan else { continue };
@@ -324,6 +327,10 @@ impl Engine {
                     DisplayableExecutionPlan::new(&*plan)
                 };
                 text.push_str(&shown.indent(true).to_string());
+                read = read.plus(&stats_of_plan(&plan));
+            }
+            if analyze {
+                text.push_str(&store_totals(&sources.metrics.snapshot(), &read));
             }
             Ok(text)
         })
@@ -375,7 +382,8 @@ impl Engine {
         let reading = Box::pin(async move {
             let sources = self.sources_of_metrics(tenant, request).await?;
             let opened = sources.sources().await?;
-            let plan = plan_over(&sources, opened, request, self.settings.partitions)?;
+            let mut plan = plan_over(&sources, opened, request, self.settings.partitions)?;
+            plan.read = plan.read.plus(&sources.metrics.snapshot());
             TenantSeries::read(plan, &InProcess { context, sources: opened }).await
         });
         TenantSeries::logged(reading, &self.log, tenant, request)
@@ -390,8 +398,10 @@ impl Engine {
         Box::pin(async move {
             let sources = self.sources_of_metrics(tenant, request).await?;
             let partitions = self.settings.partitions;
-            let found =
-                metrics_over(sources, request, progress, partitions, &self.new_context()).await?;
+            let (planning, context) = (sources.metrics.clone(), self.new_context());
+            let running = Box::pin(metrics_over(sources, request, progress, partitions, &context));
+            let mut found = planning.store.count(running).await?;
+            found.stats = found.stats.plus(&planning.snapshot());
             found.into_result(&request.intervals)
         })
     }
@@ -403,8 +413,9 @@ impl QueryService for Engine {
         let metrics = ScanMetrics::default();
         let sources =
             self.core.sources_of_trace(tenant, request.id, request.window, &metrics).await?;
-        trace_in(sources, &request, self.core.returned_max, &metrics, &self.core.pools.new_pool())
-            .await
+        let pool = self.core.pools.new_pool();
+        let reading = trace_in(sources, &request, self.core.returned_max, &metrics, &pool);
+        metrics.store.count(Box::pin(reading)).await
     }
 
     async fn search(

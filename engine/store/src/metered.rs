@@ -16,6 +16,7 @@ use skein_base::{
     clock::Stopwatch,
     error,
     metrics::{Register, exponential_buckets},
+    store_reads,
 };
 
 /// Ranges with at most this gap between them are read with one request, since reading 128 KiB more
@@ -264,6 +265,8 @@ impl ObjectStore for MeteredStore {
         let request = self.metrics.start(if head { "HEAD" } else { "GET" });
         let result = self.inner.get_opts(location, options).await;
         request.answer(&result, success);
+        let body = result.as_ref().ok().filter(|_| !head);
+        store_reads::record(body.map_or(0, |it| it.range.end - it.range.start));
         let mut result = result?;
         if !head {
             let read_bytes = self.metrics.read_bytes.clone();
@@ -293,7 +296,9 @@ impl ObjectStore for MeteredStore {
         let result = self.inner.get_ranges(location, ranges).await;
         request.answer(&result, "206");
         let result = result?;
-        self.metrics.read_bytes.inc_by(result.iter().map(|bytes| bytes.len() as u64).sum());
+        let bytes: u64 = result.iter().map(|bytes| bytes.len() as u64).sum();
+        self.metrics.read_bytes.inc_by(bytes);
+        store_reads::record(bytes);
         Ok(result)
     }
 

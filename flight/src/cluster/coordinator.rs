@@ -62,6 +62,7 @@ use skein_engine::{
         run_search::{SearchProgress, collect_results},
         shard::{ShardExec, sources_of},
         shard_results::{ShardResultsExec, read_by_shards},
+        stats::store_totals,
         tenant_series::{TenantSeries, sum_of_tenants},
     },
     service::engine::Evaluated,
@@ -448,13 +449,16 @@ impl Coordinator {
         analyze: bool,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
-            let Some(plan) = self.plan_search(tenant, request).await? else {
+            let Some((plan, _, planning, _)) = self.plan_search_at(tenant, request, None).await?
+            else {
                 return Ok("nothing to search\n".into());
             };
-            if analyze {
-                self.run(&plan).await?;
+            if !analyze {
+                return explained(&plan, false);
             }
-            explained(&plan, analyze)
+            self.run(&plan).await?;
+            let totals = store_totals(&planning, &read_by_shards(&plan));
+            Ok([explained(&plan, true)?, totals].concat())
         })
     }
 
@@ -465,8 +469,9 @@ impl Coordinator {
         analyze: bool,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
-            let mut text = String::new();
-            for operand in self.plan_metrics(tenant, request).await?.operands {
+            let (mut text, mut read) = (String::new(), ScanStats::default());
+            let planned = self.plan_metrics(tenant, request).await?;
+            for operand in planned.operands {
                 let Some(plan) = operand.plan else {
                     text.push_str("nothing to read\n");
                     continue;
@@ -475,6 +480,10 @@ impl Coordinator {
                     self.run(&plan).await?;
                 }
                 text.push_str(&explained(&plan, analyze)?);
+                read = read.plus(&read_by_shards(&plan));
+            }
+            if analyze {
+                text.push_str(&store_totals(&planned.read, &read));
             }
             Ok(text)
         })

@@ -120,8 +120,8 @@ pub(crate) const COST: HeaderName = HeaderName::from_static("skein-query-cost");
 pub(crate) fn cost_figures(cost: &ScanStats) -> Value {
     json!({
         "inspectedSpans": cost.spans,
-        "inspectedBytes": cost.bytes,
-        "requests": cost.reads,
+        "inspectedBytes": cost.inspected_bytes(),
+        "requests": cost.store_requests,
         "totalBlocks": cost.blocks,
         "totalBlockBytes": cost.block_bytes,
         "rowGroups": cost.row_groups,

@@ -44,14 +44,14 @@ fn progress_metrics(read: &ReadSoFar, completed: u64) -> tempo::SearchMetrics {
     let stats = &read.stats;
     tempo::SearchMetrics {
         inspected_traces: narrow(stats.traces),
-        inspected_bytes: stats.bytes,
+        inspected_bytes: stats.inspected_bytes(),
         total_blocks: narrow(stats.blocks),
         completed_jobs: narrow(completed),
         total_jobs: narrow(completed.max(read.row_groups)),
         total_block_bytes: stats.block_bytes,
         inspected_spans: stats.spans,
-        backend_reads: stats.reads,
-        backend_bytes: stats.bytes,
+        backend_reads: stats.store_requests,
+        backend_bytes: stats.store_bytes,
         additional_metrics: additional(stats),
     }
 }
@@ -59,9 +59,9 @@ fn progress_metrics(read: &ReadSoFar, completed: u64) -> tempo::SearchMetrics {
 /// Returns the `metrics` of a request for attribute names or values. Tempo sets only these fields.
 pub(crate) fn metadata_metrics(stats: &ScanStats) -> tempo::MetadataMetrics {
     tempo::MetadataMetrics {
-        inspected_bytes: stats.bytes,
-        backend_reads: stats.reads,
-        backend_bytes: stats.bytes,
+        inspected_bytes: stats.inspected_bytes(),
+        backend_reads: stats.store_requests,
+        backend_bytes: stats.store_bytes,
         additional_metrics: additional(stats),
         ..Default::default()
     }
@@ -70,9 +70,9 @@ pub(crate) fn metadata_metrics(stats: &ScanStats) -> tempo::MetadataMetrics {
 /// Returns the `metrics` of a trace by id.
 pub(crate) fn trace_metrics(stats: &ScanStats) -> tempo::TraceByIdMetrics {
     tempo::TraceByIdMetrics {
-        inspected_bytes: stats.bytes,
-        backend_reads: stats.reads,
-        backend_bytes: stats.bytes,
+        inspected_bytes: stats.inspected_bytes(),
+        backend_reads: stats.store_requests,
+        backend_bytes: stats.store_bytes,
         additional_metrics: additional(stats),
     }
 }

@@ -162,7 +162,6 @@ impl Analysis {
             if downsampled_until.is_some_and(|until| until >= end) {
                 return Ok(Changes { start, end, downsampled_until, ..Changes::default() });
             }
-            self.metrics.add(&self.sources.metrics.snapshot());
             let recent = WithinReach::new(self, times_of_changes(window)[0], window);
             let (counter, extended) = (Counter::new(window), OnceLock::new());
             let source = Reads { window, counter, recent, older, extended };

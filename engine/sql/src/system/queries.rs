@@ -46,7 +46,7 @@ pub(super) fn arrays(queries: &[EndedQuery]) -> Vec<ArrayRef> {
         count(|query| query.stats.row_groups_cached),
         count(|query| query.stats.row_groups_skipped),
         count(|query| query.stats.spans),
-        count(|query| query.stats.bytes),
-        count(|query| query.stats.reads),
+        count(|query| query.stats.inspected_bytes()),
+        count(|query| query.stats.store_requests),
     ]
 }

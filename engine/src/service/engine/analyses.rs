@@ -22,13 +22,16 @@ pub type Analysing<'a, T> = BoxFuture<'a, Result<(T, ScanStats)>>;
 struct TenantSources<'a> {
     sources: &'a dyn StatementSources,
     tenant: &'a TenantId,
+    metrics: &'a ScanMetrics,
 }
 
 #[async_trait]
 impl OlderSources for TenantSources<'_> {
     async fn open(&self, times: Window) -> Result<Arc<SourceSet>> {
         let needs = [BlockNeed::around(Some(times))];
-        self.sources.open(self.tenant, &needs).await
+        let sources = self.sources.open(self.tenant, &needs).await?;
+        self.metrics.add(&sources.metrics.snapshot());
+        Ok(sources)
     }
 }
 
@@ -41,11 +44,11 @@ impl Engine {
         window: Window,
     ) -> Analysing<'a, Changes> {
         Box::pin(async move {
-            let metrics = Arc::default();
+            let metrics = Arc::<ScanMetrics>::default();
             let analysis =
                 self.analysis(sources, tenant, &times_of_changes(window), &metrics).await?;
-            let older = TenantSources { sources, tenant };
-            let changes = analysis.changes(window, Some(&older)).await?;
+            let older = TenantSources { sources, tenant, metrics: &metrics };
+            let changes = metrics.store.count(analysis.changes(window, Some(&older))).await?;
             Ok((changes, metrics.snapshot()))
         })
     }
@@ -58,9 +61,9 @@ impl Engine {
         request: &'a DifferencesRequest,
     ) -> Analysing<'a, Differences> {
         Box::pin(async move {
-            let metrics = Arc::default();
+            let metrics = Arc::<ScanMetrics>::default();
             let analysis = self.analysis(sources, tenant, &[request.window], &metrics).await?;
-            Ok((analysis.differences(request).await?, metrics.snapshot()))
+            Ok((metrics.store.count(analysis.differences(request)).await?, metrics.snapshot()))
         })
     }
 
@@ -111,6 +114,7 @@ impl Engine {
         let needs: Vec<BlockNeed> =
             times.iter().copied().map(Some).map(BlockNeed::around).collect();
         let sources = sources.open(tenant, &needs).await?;
+        metrics.add(&sources.metrics.snapshot());
         Ok(Analysis::new(sources, self.new_context(), self.settings.partitions, metrics.clone()))
     }
 }

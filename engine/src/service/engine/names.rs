@@ -52,7 +52,8 @@ impl Engine {
             let scope = request.scope;
             Reporter::new(progress, move |new, stats| listed_names(new, scope, stats))
         });
-        self.read_all(tenant, sources, &mut reading).await?;
+        let reads = reading.metrics.store.clone();
+        reads.count(Box::pin(self.read_all(tenant, sources, &mut reading))).await?;
         Ok(reading.into_names(request.scope))
     }
 
@@ -70,12 +71,15 @@ impl Engine {
             let indexed =
                 IndexedNames::new(&self.core, tenant, sources.manifest.as_deref(), &asked)
                     .of_shard(sources.shard);
-            let stats = totals(&sources.blocks).plus(&indexed.totals().await?);
+            let metrics = ScanMetrics::default();
+            let of_indexed = metrics.store.count(indexed.totals()).await?;
+            let stats = totals(&sources.blocks).plus(&of_indexed).plus(&metrics.snapshot());
             return Ok(TagValues { values, stats });
         }
         let mut reading = Reading::new(&asked, sources.hidden.clone(), self.core.pools.new_pool());
         reading.reporter = progress.map(|progress| Reporter::new(progress, listed_values));
-        self.read_all(tenant, sources, &mut reading).await?;
+        let reads = reading.metrics.store.clone();
+        reads.count(Box::pin(self.read_all(tenant, sources, &mut reading))).await?;
         Ok(reading.into_values())
     }
 

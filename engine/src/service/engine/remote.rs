@@ -223,14 +223,9 @@ impl Engine {
             } else {
                 self.core.blocks_with(tenant, &view, id, window, &metrics).await?.with(sources)
             };
-            trace_in(
-                sources,
-                request,
-                self.core.returned_max,
-                &metrics,
-                &self.core.pools.new_pool(),
-            )
-            .await
+            let pool = self.core.pools.new_pool();
+            let reading = trace_in(sources, request, self.core.returned_max, &metrics, &pool);
+            metrics.store.count(Box::pin(reading)).await
         })
     }
 }

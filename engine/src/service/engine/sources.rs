@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
+use futures::{FutureExt, future::try_join};
 use object_store::ObjectStore;
 use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_blocks::{native::writer::ROW_GROUP_ROWS, open_block::OpenBlock};
@@ -94,6 +94,7 @@ impl PlannedScan {
         let mut set = SourceSet::new(self.plan.clone(), resolver).hiding(self.hidden.clone());
         (set.has_whole_traces, set.oversized) =
             (self.split.has_whole_traces, self.split.oversized.clone());
+        set.metrics.add(&self.read);
         set
     }
 }
@@ -173,8 +174,10 @@ impl Core {
             .check(tenant, view, |it| needs.iter().any(|need| it.meets(need)))
             .await?;
         let manifest = hidden.manifest_of(view);
-        let metas = self.finder.needed_blocks(&view.blocklist, needs, &metrics).await?;
-        let blocks = self.opener.open_all(&metas).await?;
+        let reads = &metrics.store;
+        let metas =
+            reads.count(self.finder.needed_blocks(&view.blocklist, needs, &metrics)).await?;
+        let blocks = reads.count(self.opener.open_all(&metas)).await?;
         let mut plan = ScanPlan {
             live: live.iter().map(|(name, _)| name.clone()).collect(),
             blocks: blocks.iter().map(|block| block.meta().id).collect(),
@@ -193,7 +196,7 @@ impl Core {
             metrics: &metrics,
             pool: self.pools.new_pool(),
         };
-        let split = planner.plan(evaluated, &mut plan).boxed().await?;
+        let split = reads.count(planner.plan(evaluated, &mut plan).boxed()).await?;
         Ok(PlannedScan {
             plan,
             listed: Vec::new(),
@@ -225,8 +228,7 @@ impl Core {
         };
         resolver.pinned_blocks = scan.blocks.clone();
         let set = scan.sources(Arc::new(resolver));
-        set.metrics.add(&scan.read);
-        set.sources().await?;
+        set.metrics.store.count(set.sources()).await?;
         Ok(set)
     }
 
@@ -305,8 +307,8 @@ impl Core {
             self.returned_max,
         );
         let metas: Vec<_> = view.blocklist.overlapping(window).cloned().collect();
-        let (sources, indexed) =
-            futures::try_join!(self.finder.unindexed_with(&metas, id, metrics), indexed)?;
+        let both = try_join(self.finder.unindexed_with(&metas, id, metrics), indexed);
+        let (sources, indexed) = metrics.store.count(Box::pin(both)).await?;
         Ok(indexed.with(sources))
     }
 }

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, try_join_all};
 use skein_base::{
     clock::{Clock, SystemClock},
     error::{ErrorKind, Result},
+    store_reads::StoreReads,
     tenant::TenantId,
     time::Window,
 };
@@ -77,13 +78,14 @@ impl Engine {
             let now_unix_nano = SystemClock.now_unix_nano();
             let named = lacking(&attributes_named_in(text), &attributes_of(&[]));
             let planning = Planning { engine: self, sources, tenant, text, named, now_unix_nano };
-            let statement = planning.statement().await;
+            let reads = StoreReads::default();
+            let statement = reads.count(Box::pin(planning.statement())).await;
             match &statement {
                 // A coordinator tries again and again while a process is away.
                 Err(error) if error.kind() != ErrorKind::Unavailable => running.end(Some(error)),
                 _ => running.forget(),
             }
-            statement
+            statement.inspect(|it| it.add_planning_reads(reads.requests(), reads.bytes()))
         })
     }
 

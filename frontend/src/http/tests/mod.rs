@@ -257,6 +257,8 @@ impl QueryService for FakeQueries {
             spans: 9,
             bytes: 10,
             reads: 2,
+            store_bytes: 10,
+            store_requests: 2,
             blocks: 1,
             block_bytes: 1000,
             row_groups: 1,
