@@ -289,6 +289,46 @@ fn a_trace_that_never_ends_costs_queries_and_indexing_only_its_new_spans() {
 }
 
 #[test]
+fn an_indexed_growing_trace_costs_queries_on_single_spans_no_block() {
+    let (store, tenant) =
+        (Arc::new(FaultyStore::new(Arc::new(InMemory::new()))), TenantId::single());
+    let indexer = Indexer::new(store.clone(), HABITS);
+    let spans = |ids: &[u64]| {
+        let span = |&id: &u64| otlp::span(GROWING.0, id, 0, "work", START + id * SECOND + 1, 1000);
+        set_of(ids.iter().map(span).collect())
+    };
+    let engine = |live: &[u64]| {
+        Engine::new(store.clone(), indexer.catalog.clone(), TestLive::of([spans(live)]), settings())
+    };
+    let read = Arc::new(Mutex::new(Vec::<String>::new()));
+    let log = read.clone();
+    store.refuse(move |request, path| {
+        log.lock().unwrap().extend((request == Request::Get).then(|| path.to_owned()));
+        None
+    });
+    let index = async |ids: &[u64]| {
+        indexer.clock.advance(Duration::from_secs(60));
+        indexer.write(&tenant, BlockId::random(), spans(ids), ColumnPolicy::BLOCK).await;
+        indexer.run_indexing(&tenant).await;
+    };
+    wait(async {
+        index(&Vec::from_iter(1..=20)).await;
+        index(&[50]).await;
+        // A span within the time of the large part, a resent span of each part, and a new one.
+        for (ids, expected) in [(&[30][..], 22), (&[30, 31], 23), (&[5], 23), (&[55], 24)] {
+            index(ids).await;
+            assert_eq!(indexer.manifest(&tenant).await.split.len(), 1);
+            read.lock().unwrap().clear();
+            assert_eq!(count(&engine(&[]), "{ }", 0..3).await.0, expected, "{ids:?}");
+            assert_eq!(count(&engine(&[170]), "{ }", 0..3).await.0, expected + 1, "{ids:?}");
+            let paths = read.lock().unwrap().clone();
+            assert!(paths.iter().all(|it| it.starts_with("@catalog/")), "{ids:?}: {paths:?}");
+            assert_eq!(count(&engine(&[7, 30, 170]), "{ }", 0..3).await.0, expected + 1, "{ids:?}");
+        }
+    });
+}
+
+#[test]
 fn the_blocks_that_a_long_running_trace_has_left_are_not_opened() {
     // The manifest lists the trace as split only with the second habits.
     for habits in [Habits::PLAIN, HABITS] {

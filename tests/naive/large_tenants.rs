@@ -73,6 +73,7 @@ fn uncompared_segments_and_a_full_split_list_may_hide_split_traces() {
         arrived_unix_nano: 0,
         distinct_spans: None,
         large_bytes: None,
+        is_deduplicated: false,
     };
     manifest.split = vec![trace; LISTED_MAX];
     assert!(may_miss_splits(&manifest, &[segment(5, 0)], 0));

@@ -131,6 +131,10 @@ pub struct SplitTrace {
     /// Beside `distinct_spans`: about the size of its large values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub large_bytes: Option<u64>,
+    /// True if it is not oversized, and no span is in two of its indexed blocks. Earlier versions drop
+    /// the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deduplicated: bool,
 }
 
 /// The description of a segment in the manifest. Its sections never change, but jobs record here which

@@ -97,16 +97,29 @@ impl<'a> OversizedTrace<'a> {
     /// Returns true if [`duplicates`](Self::duplicates) needs more of the live spans than their keys. Errors:
     /// those of the sources, `Exhausted`.
     pub async fn needs_live_content(&self) -> Result<bool> {
+        self.shares_keys(&|source| source.version.is_some()).await
+    }
+
+    /// Returns true if a part in a source that `is_chosen` accepts has the key of a span in any other
+    /// part. Errors: those of the sources, `Exhausted`.
+    pub async fn shares_keys(
+        &self,
+        is_chosen: &(dyn Fn(&PartSource) -> bool + Sync),
+    ) -> Result<bool> {
         let (split, parts, mut is_shared) = (&self.split, self.split.parts(0), false);
-        for (at, live) in parts.iter().enumerate() {
-            if split.source_of(live).version.is_none() {
+        for (at, part) in parts.iter().enumerate() {
+            if !is_chosen(split.source_of(part)) {
                 continue;
             }
-            let near =
-                (0..=at).filter(|&it| it == at || split.may_overlap(live, &parts[it])).collect();
+            let near: Vec<usize> = (0..parts.len())
+                .filter(|&it| it == at || split.may_overlap(part, &parts[it]))
+                .collect();
+            if near.len() == 1 {
+                continue;
+            }
             let seconds = self.seconds_of_each(near).await?;
-            for (&other, own) in seconds.range(..at) {
-                if own.meets(&seconds[&at]) {
+            for (&other, own) in &seconds {
+                if other != at && own.meets(&seconds[&at]) {
                     visit_common(self.keys_of(at).await?, self.keys_of(other).await?, |_, _| {
                         is_shared = true
                     });

@@ -17,7 +17,7 @@ use skein_base::{error::Result, memory::Pool, tenant::TenantId};
 use skein_blocks::open_block::OpenBlock;
 use skein_catalog::{
     lookback::{first_in_lookback, may_miss_splits},
-    manifest::Manifest,
+    manifest::{Manifest, SplitTrace},
     ranges::Ranges,
     segment::IndexedBlock,
 };
@@ -110,9 +110,11 @@ impl SplitPlanner<'_> {
         let unread_limit =
             TraceSize { large_bytes: limit.large_bytes.saturating_mul(factor), ..limit };
         let known = self.manifest.map(|it| oversized_in(it, unread_limit)).unwrap_or_default();
+        let listed = self.listed(&known, evaluated);
         let candidates = self.indexed_candidates(&known).await?;
         let mut ids = self.core.splits.find(self.tenant, self.live, self.blocks);
         ids.extend(candidates.iter().map(|(id, _)| id));
+        ids.extend(listed.keys());
         ids.retain(|id| known.binary_search(id).is_err());
         ids.sort();
         ids.dedup();
@@ -123,7 +125,7 @@ impl SplitPlanner<'_> {
         if evaluated == Evaluated::Spans || self.head_blocks.remote.is_none() {
             unindexed.extend(self.live_parts(&ids, Evaluated::Spans).await?);
         }
-        let holders = self.holders(&candidates, &unindexed, evaluated).await?;
+        let holders = self.holders(candidates, &listed, &unindexed, evaluated).await?;
         let split = SplitTraces::of(ids, [&holders[..], &unindexed].concat().into());
         let all = (0..split.ids().len()).filter(|&trace| self.is_split(&split, trace));
         let (mut large, mut merged): (Vec<usize>, Vec<usize>) =
@@ -245,65 +247,73 @@ impl SplitPlanner<'_> {
         Ok(futures::future::try_join_all(opening).await?.concat())
     }
 
-    /// Returns traces with the serials of indexed blocks that may have a part, but not the `oversized`.
-    async fn indexed_candidates(&self, oversized: &[u128]) -> Result<Vec<(u128, u64)>> {
-        let Some(manifest) = self.manifest else { return Ok(Vec::new()) };
-        let (index, everywhere) = (&self.core.index, Ranges::from_iter([ALL_SECONDS]));
-        let lists = || {
-            self.live
-                .iter()
-                .map(|it| it.1)
-                .chain(self.blocks.iter().map(|it| it.index().traces.ids()))
+    /// Returns the split traces of the manifest that may concern the query, but not the `oversized`.
+    fn listed(&self, oversized: &[u128], evaluated: Evaluated<'_>) -> BTreeMap<u128, &SplitTrace> {
+        let is_growing = |id: &u128| {
+            let stored = self.blocks.iter().map(|it| it.index().traces.ids());
+            self.live.iter().map(|it| it.1).chain(stored).any(|ids| ids.binary_search(id).is_ok())
         };
-        let listed = manifest.split.iter().filter(|it| {
-            it.times.meets(&self.times) || lists().any(|ids| ids.binary_search(&it.id).is_ok())
-        });
-        let listed: Vec<u128> =
-            listed.map(|it| it.id).filter(|id| oversized.binary_search(id).is_err()).collect();
-        let (mut found, of_listed) = futures::try_join!(
-            index.candidates(self.tenant, manifest, self.live, self.blocks, oversized),
-            index.candidates_in(self.tenant, manifest, &listed, &everywhere)
-        )?;
-        found.extend(of_listed);
-        found.sort_unstable();
-        found.dedup();
-        Ok(found)
+        let is_needed = |trace: &&SplitTrace| {
+            let is_read_in_place = evaluated == Evaluated::Spans && trace.is_deduplicated;
+            oversized.binary_search(&trace.id).is_err()
+                && (!is_read_in_place && trace.times.meets(&self.times) || is_growing(&trace.id))
+        };
+        let all = self.manifest.into_iter().flat_map(|it| &it.split);
+        all.filter(is_needed).map(|it| (it.id, it)).collect()
     }
 
-    /// Opens the blocks of `candidates`. A query on single spans needs only those that may have duplicates.
+    /// Returns unindexed traces with the serials of indexed blocks that may have a part, but not the
+    /// `oversized`.
+    async fn indexed_candidates(&self, oversized: &[u128]) -> Result<Vec<(u128, u64)>> {
+        let Some(manifest) = self.manifest else { return Ok(Vec::new()) };
+        self.core.index.candidates(self.tenant, manifest, self.live, self.blocks, oversized).await
+    }
+
+    /// Opens the blocks of `candidates` and of the `listed` traces. A query on single spans needs only
+    /// those that may have duplicates.
     async fn holders(
         &self,
-        candidates: &[(u128, u64)],
+        mut candidates: Vec<(u128, u64)>,
+        listed: &BTreeMap<u128, &SplitTrace>,
         unindexed: &[PartSource],
         evaluated: Evaluated<'_>,
     ) -> Result<Vec<PartSource>> {
-        let Some(manifest) = self.manifest.filter(|_| !candidates.is_empty()) else {
+        let Some(manifest) = self.manifest.filter(|_| !candidates.is_empty() || !listed.is_empty())
+        else {
             return Ok(Vec::new());
         };
-        let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
+        let (index, ids) = (&self.core.index, Vec::from_iter(listed.keys().copied()));
         if evaluated != Evaluated::Spans {
-            return self.core.index.open(self.tenant, manifest, serials, &|_| true).await;
+            let everywhere = Ranges::from_iter([ALL_SECONDS]);
+            candidates.extend(index.candidates_in(self.tenant, manifest, &ids, &everywhere).await?);
+            let serials = Ranges::of(candidates.iter().map(|(_, serial)| *serial));
+            return index.open(self.tenant, manifest, serials, &|_| true).await;
         }
-        let by_trace: Vec<&[(u128, u64)]> = candidates.chunk_by(|a, b| a.0 == b.0).collect();
-        let split =
-            SplitTraces::of(by_trace.iter().map(|own| own[0].0).collect(), unindexed.into());
-        let listed: BTreeSet<u128> = manifest.split.iter().map(|trace| trace.id).collect();
+        let mut all: Vec<u128> = candidates.iter().map(|it| it.0).chain(ids.clone()).collect();
+        all.sort_unstable();
+        all.dedup();
+        let split = SplitTraces::of(all, unindexed.into());
+        // No duplicate of a trace starts before this second.
+        let first_second = |id: u128| {
+            let trace = split.ids().partition_point(|&it| it < id);
+            let is_unchecked = listed.get(&id).is_some_and(|it| !it.is_deduplicated);
+            let start =
+                if is_unchecked || split.may_lack_starts(trace) { 0 } else { split.times(trace).0 };
+            Ranges::seconds(start, start).start
+        };
+        let earliest = ids.iter().map(|&id| first_second(id)).min().unwrap_or(0);
+        let seconds = self.times.without(&std::iter::once(0..earliest).collect());
+        candidates.extend(index.candidates_in(self.tenant, manifest, &ids, &seconds).await?);
         let mut first_seconds: BTreeMap<u64, u64> = BTreeMap::new();
-        for (trace, own) in by_trace.into_iter().enumerate() {
-            let start = if listed.contains(&own[0].0) || split.may_lack_starts(trace) {
-                0
-            } else {
-                split.times(trace).0
-            };
-            for (_, serial) in own {
-                let first = first_seconds.entry(*serial).or_insert(u64::MAX);
-                *first = Ranges::seconds(start, start).start.min(*first);
-            }
+        for (id, serial) in candidates {
+            let first = first_seconds.entry(serial).or_insert(u64::MAX);
+            *first = first_second(id).min(*first);
         }
+        let serials = Ranges::of(first_seconds.keys().copied());
         let keep = |it: &IndexedBlock| {
             it.times.meets(&self.times) && it.times.overlaps(&(first_seconds[&it.serial]..u64::MAX))
         };
-        self.core.index.open(self.tenant, manifest, serials, &keep).await
+        index.open(self.tenant, manifest, serials, &keep).await
     }
 
     /// Adds the duplicates of an oversized trace to `taken` and `duplicates`. Without `holders`, its

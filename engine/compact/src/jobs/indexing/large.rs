@@ -29,18 +29,18 @@ const SETTLED_FACTOR: u64 = 4;
 /// The pieces whose duplicates are looked for together. Their blocks are open at the same time.
 const PIECES_AT_ONCE: usize = 32;
 
-/// Removes the pieces that are too large to be copied for the others.
-pub(super) fn drop_settled(pieces: &mut Vec<Piece>, spans_min: u64) {
+/// Moves the pieces that are too large to be copied for the others to the front, and counts them.
+fn sort_settled(pieces: &mut [Piece], spans_min: u64) -> usize {
     pieces.sort_by_key(|piece| Reverse(piece.spans()));
     let mut smaller: u64 = pieces.iter().map(Piece::spans).sum();
     let settled = pieces.iter().take_while(|piece| {
         smaller -= piece.spans();
         piece.spans() >= spans_min.max(SETTLED_FACTOR * smaller)
     });
-    pieces.drain(..settled.count());
+    settled.count()
 }
 
-/// Reads the span ids of oversized traces for one job.
+/// Reads the span ids of listed traces for one job.
 pub(super) struct DuplicateFinder<'a> {
     indexing: &'a IndexJob<'a>,
     cache: SplitCache,
@@ -64,6 +64,25 @@ impl<'a> DuplicateFinder<'a> {
         self.checked(id, blocks, self.trace(id, blocks).seconds().await).await
     }
 
+    /// Removes the settled pieces from those of one trace, unless they may have duplicates. So a patch of
+    /// the remaining pieces leaves no span in two blocks. Errors: those of the blocks.
+    pub(super) async fn drop_settled(
+        &self,
+        holders: &Holders,
+        pieces: &mut Vec<Piece>,
+    ) -> Result<()> {
+        let count = sort_settled(pieces, self.indexing.limits.settled_spans);
+        let (id, settled) = (pieces[0].trace, &pieces[..count]);
+        let blocks = self.open_near(holders, pieces, settled).await?;
+        let settled: Vec<_> = settled.iter().map(|it| holders[it.holder].meta.id).collect();
+        let is_settled = |source: &PartSource| settled.contains(&source.id);
+        let is_shared = self.trace(id, &blocks).shares_keys(&is_settled).await;
+        if !self.checked(id, &blocks, is_shared).await? {
+            pieces.drain(..count);
+        }
+        Ok(())
+    }
+
     /// Sets the duplicates of `pieces`, which are of one trace. If `is_checked`, its indexed pieces are
     /// known to share no span. Errors: those of the blocks.
     pub(super) async fn mark(
@@ -79,20 +98,7 @@ impl<'a> DuplicateFinder<'a> {
             .cloned()
             .collect();
         for own in open.chunks(PIECES_AT_ONCE) {
-            let (id, seconds): (u128, Ranges) =
-                (own[0].trace, own.iter().map(|it| it.seconds.clone()).collect());
-            let (lacks_starts, mut blocks) = (own.iter().any(|it| it.may_lack_starts), Vec::new());
-            for piece in pieces.iter() {
-                if seconds.overlaps(&piece.seconds) || lacks_starts && piece.may_lack_starts {
-                    blocks.push(
-                        self.indexing
-                            .reads
-                            .clone()
-                            .open(holders[piece.holder].meta.clone())
-                            .await?,
-                    );
-                }
-            }
+            let (id, blocks) = (own[0].trace, self.open_near(holders, pieces, own).await?);
             let trace = self.trace(id, &blocks);
             let found = trace
                 .duplicates(|source| own.iter().all(|it| holders[it.holder].meta.id != source.id))
@@ -105,6 +111,24 @@ impl<'a> DuplicateFinder<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Opens the blocks of those `pieces` that may share a span with `chosen`.
+    async fn open_near(
+        &self,
+        holders: &Holders,
+        pieces: &[Piece],
+        chosen: &[Piece],
+    ) -> Result<Vec<SourceRef>> {
+        let seconds: Ranges = chosen.iter().map(|it| it.seconds.clone()).collect();
+        let (lacks_starts, mut blocks) = (chosen.iter().any(|it| it.may_lack_starts), Vec::new());
+        for piece in pieces {
+            if seconds.overlaps(&piece.seconds) || lacks_starts && piece.may_lack_starts {
+                let meta = holders[piece.holder].meta.clone();
+                blocks.push(self.indexing.reads.clone().open(meta).await?);
+            }
+        }
+        Ok(blocks)
     }
 
     /// If `result` shows damage, finds out which of `blocks` has it, so that the job can go on without.

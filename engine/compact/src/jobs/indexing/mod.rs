@@ -215,6 +215,7 @@ impl IndexJob<'_> {
             purge::plan_new(self, &mut holders, &hidden_by(found.traces.iter().flatten())).await?
         };
         found.listed.retain(|trace| !self.deletions.deletes(trace.id));
+        let mut vacating = found.vacating();
         let mut moved = std::mem::take(&mut found.traces);
         let split_rows = hidden_by(moved.iter().flatten());
         let merged = small::choose(self, &mut holders, &plan, &split_rows).await?;
@@ -260,6 +261,10 @@ impl IndexJob<'_> {
             let serial = self.manifest.next_serial + members.len() as u64;
             let (meta, hidden) = (holders[at].meta.clone(), taken.get(&at).cloned());
             hidden_rows.0.extend(hidden.clone().map(|rows| (serial, rows)));
+            for position in vacating.remove(&at).unwrap_or_default() {
+                let serials = &mut found.vacated[position].1;
+                *serials = serials.with(&Ranges::of([serial]));
+            }
             let counting =
                 if meta.downsampled.is_some() { Counting::Never } else { Counting::Here };
             let hidden = hidden.unwrap_or_default();

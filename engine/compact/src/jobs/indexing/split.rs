@@ -66,6 +66,20 @@ pub(super) struct Found {
     pub(super) compared_from: u64,
 }
 
+impl Found {
+    /// Returns, by holder, the positions in `vacated` of the traces that patches take out of it.
+    pub(super) fn vacating(&self) -> HashMap<usize, Vec<usize>> {
+        let positions: HashMap<u128, usize> = self.vacated.iter().map(|it| it.0).zip(0..).collect();
+        let mut vacating: HashMap<usize, Vec<usize>> = HashMap::new();
+        for piece in self.traces.iter().flatten() {
+            if let Some(&position) = positions.get(&piece.trace) {
+                vacating.entry(piece.holder).or_default().push(position);
+            }
+        }
+        vacating
+    }
+}
+
 /// The traces that an indexed block may have, by id and by hash. Both lists ascend.
 #[derive(Default)]
 struct Hits {

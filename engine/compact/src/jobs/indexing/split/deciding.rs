@@ -11,7 +11,7 @@ use super::{Confirmed, Found};
 use crate::jobs::indexing::{
     IndexJob,
     holders::{Holders, Piece},
-    large::{DuplicateFinder, drop_settled},
+    large::DuplicateFinder,
 };
 
 /// The most ranges in the times of a listed trace.
@@ -60,6 +60,7 @@ impl Deciding<'_> {
                     arrived_unix_nano: 0,
                     distinct_spans: None,
                     large_bytes: None,
+                    is_deduplicated: false,
                 };
                 self.list(trace, own, doubt, found).await?;
                 continue;
@@ -111,6 +112,7 @@ impl Deciding<'_> {
         }
         times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
         trace.times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
+        trace.is_deduplicated &= pieces.is_empty() && doubt.is_none();
         if doubt.is_some() || self.holders.new_stage_nanos() > 0 {
             // Duplicates cannot be removed now, so queries must look for them in all blocks.
             trace.distinct_spans = trace.distinct_spans.filter(|_| pieces.is_empty());
@@ -134,8 +136,9 @@ impl Deciding<'_> {
             found.traces.extend(
                 pieces.into_iter().filter(|it| !it.duplicates.is_empty()).map(|it| vec![it]),
             );
-        } else {
-            drop_settled(&mut pieces, self.indexing.limits.settled_spans);
+        } else if pieces.len() > 1 {
+            self.finder.drop_settled(self.holders, &mut pieces).await?;
+            trace.is_deduplicated = true;
             found.traces.extend((pieces.len() > 1).then_some(pieces));
         }
         found.listed.push(trace);
