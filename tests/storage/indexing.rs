@@ -10,6 +10,7 @@
 //! | `sharing` | other processes and other programs on the same bucket |
 //! | `progress` | the gauges of unindexed blocks |
 //! | `cost` | requests and memory of queries, in a store that counts them |
+//! | `accounting` | a query reports the reads that the bucket counts |
 //! | `deadlines` | a hopeless scan fails early, and one that recovers counts every span |
 //! | `downsampling` | rules, single kept traces and `max_bytes` keep just what they promise |
 //! | `aging` | downsampling waits for indexing; `max_bytes` takes the newest spans last |
@@ -23,6 +24,7 @@
 //! a bucket), `indexer` (the scheduler inside a test, with a test clock), `compactors` (schedulers
 //! that can be killed), `seeded` (repeatable ids).
 
+mod accounting;
 mod aging;
 mod bucket_server;
 mod calls;
