@@ -18,11 +18,50 @@ use hyper::body::{Frame, SizeHint};
 use prost::Message;
 use skein_base::{error::Result, memory::Reservation};
 use skein_net::response::{COUNTED_BYTES_MIN, Counted, ResponseBody};
+use skein_proto::{
+    otlp::common::v1::{AnyValue, any_value::Value},
+    tempo,
+};
 
 use crate::{Frontend, http::HttpError};
 
 /// Messages take about this many times their size as protobuf.
-pub(crate) const MESSAGES_FACTOR: usize = 2;
+const MESSAGES_FACTOR: usize = 2;
+
+/// From this size on, a text takes hardly more memory than as protobuf.
+const LONG_TEXT_BYTES: usize = 1 << 10;
+
+/// A message whose size depends on data.
+pub(crate) trait Measured: Message {
+    /// Estimates the memory of the message.
+    fn memory_bytes(&self) -> usize {
+        self.encoded_len() * MESSAGES_FACTOR
+    }
+}
+
+impl Measured for tempo::SearchResponse {
+    fn memory_bytes(&self) -> usize {
+        let sets = self.traces.iter().flat_map(|it| it.span_set.iter().chain(&it.span_sets));
+        let attributes = sets.flat_map(|set| &set.spans).flat_map(|span| &span.attributes);
+        let texts: usize = attributes.filter_map(|it| it.value.as_ref()).map(long_text_bytes).sum();
+        (self.encoded_len() - texts) * MESSAGES_FACTOR + texts
+    }
+}
+
+impl Measured for tempo::SearchTagsResponse {}
+impl Measured for tempo::SearchTagsV2Response {}
+impl Measured for tempo::SearchTagValuesResponse {}
+impl Measured for tempo::SearchTagValuesV2Response {}
+impl Measured for tempo::QueryRangeResponse {}
+impl Measured for tempo::QueryInstantResponse {}
+
+fn long_text_bytes(value: &AnyValue) -> usize {
+    match &value.value {
+        Some(Value::StringValue(text)) if text.len() >= LONG_TEXT_BYTES => text.len(),
+        Some(Value::ArrayValue(list)) => list.values.iter().map(long_text_bytes).sum(),
+        _ => 0,
+    }
+}
 
 impl Frontend {
     /// Returns an empty reservation for an answer.
@@ -37,10 +76,10 @@ impl Frontend {
 }
 
 /// Reserves the memory of `message` in a new reservation like `of_answer`. Errors: `Exhausted`.
-pub(crate) fn memory_of(message: &impl Message, of_answer: &Reservation) -> Result<Reservation> {
-    let (memory, bytes) = (of_answer.another(), message.encoded_len());
-    if bytes >= COUNTED_BYTES_MIN {
-        memory.grow(bytes * MESSAGES_FACTOR)?;
+pub(crate) fn memory_of(message: &impl Measured, of_answer: &Reservation) -> Result<Reservation> {
+    let (memory, bytes) = (of_answer.another(), message.memory_bytes());
+    if bytes >= COUNTED_BYTES_MIN * MESSAGES_FACTOR {
+        memory.grow(bytes)?;
     }
     Ok(memory)
 }

@@ -34,7 +34,6 @@ use tonic::{Request, Response, Status, metadata::MetadataMap, server::NamedServi
 
 use crate::{
     Frontend,
-    answer_memory::MESSAGES_FACTOR,
     http::NO_RECEIVER,
     merge,
     packets::{Packets, packets},
@@ -132,7 +131,7 @@ impl Querier {
         let growing = memory.clone();
         let counted = async move {
             let whole = asked?.await?;
-            growing.grow(whole.encoded_len() * MESSAGES_FACTOR).map(|()| whole)
+            growing.grow(whole.memory_bytes()).map(|()| whole)
         };
         let work = async move {
             let timer =

@@ -9,11 +9,13 @@ use skein_proto::tempo::{
     SearchTagsV2Scope, TagValue, TimeSeries, TraceSearchMetadata,
 };
 
+use crate::answer_memory::Measured;
+
 /// The bytes that each item needs for its key and length.
 const ITEM_OVERHEAD: usize = 6;
 
 /// A message that has a list of items, and some fields about the whole list.
-pub(crate) trait Packets: Message + Clone + 'static {
+pub(crate) trait Packets: Measured + Clone + 'static {
     type Item;
     /// Removes and returns the items.
     fn take(&mut self) -> Vec<Self::Item>;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use prost::Message;
 use skein_base::{memory::Reservation, tenant::TenantId};
 use skein_net::tenant::Tenants;
 use skein_query::{
@@ -13,7 +12,7 @@ use skein_query::{
 };
 use tokio::sync::mpsc;
 
-use crate::answer_memory::memory_of;
+use crate::answer_memory::{Measured, memory_of};
 
 /// The channel for partial answers. Each comes with its memory, since a client may be slow to read.
 pub(crate) type PartSender<M> = mpsc::Sender<(M, Reservation)>;
@@ -69,7 +68,7 @@ pub(crate) struct ClientProgress<T> {
 impl<T: Found> ClientProgress<T> {
     /// Makes a sender for `client`. `message` converts partial answers to messages. The capacity of
     /// the client's channel limits how many can wait.
-    pub(crate) fn new<M: Message + 'static>(
+    pub(crate) fn new<M: Measured + 'static>(
         pace: Pace,
         tenants: &Tenants,
         client: PartSender<M>,

@@ -24,7 +24,9 @@ use skein_query::{
 use skein_traceql::{Query, QueryBody};
 
 use crate::{
-    Frontend, logfmt, merge,
+    Frontend,
+    answer_memory::Measured,
+    logfmt, merge,
     progress::{ClientProgress, Found, PartSender, ReadSoFar, progress_of},
     queue::QuerySlot,
     settings::QueryLimits,
@@ -121,7 +123,7 @@ impl Frontend {
     }
 
     /// Returns a sender of partial answers. `message` converts them to messages for `client`.
-    pub(crate) fn client_progress<T: Found, M: prost::Message + 'static>(
+    pub(crate) fn client_progress<T: Found, M: Measured + 'static>(
         &self,
         tenants: &Tenants,
         client: PartSender<M>,

@@ -34,7 +34,7 @@ use skein_spans::TraceId;
 use super::{
     node::{PartitionBatch, start_partitions, unary_node},
     properties,
-    trace_details::trace_durations,
+    trace_details::{result_bytes, trace_durations},
 };
 use crate::{distinct_traces::DistinctTraces, memory::pool_of, pace::timer_of};
 
@@ -157,7 +157,7 @@ impl Merging {
         while let Some((partition, batch)) = self.inputs.next().await {
             match batch.transpose()? {
                 Some(batch) => {
-                    self.held.grow(batch.get_array_memory_size())?;
+                    self.held.grow(result_bytes(&batch)?)?;
                     add(&mut self.newest, &mut self.distinct, &batch, self.limit, self.order)?;
                     self.held.settle(
                         self.newest

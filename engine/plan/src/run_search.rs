@@ -8,17 +8,14 @@ use std::{collections::HashSet, pin::pin};
 use datafusion::execution::SendableRecordBatchStream;
 use futures::StreamExt;
 use parking_lot::Mutex;
-use skein_base::{
-    error::Result,
-    memory::{Reservation, batch_bytes},
-};
+use skein_base::{error::Result, memory::Reservation};
 use skein_query::{
     ScanStats, SearchResult,
     progress::{PartialAnswer, Progress, is_last},
 };
 use skein_spans::TraceId;
 
-use super::trace_details::{search_results, trace_durations};
+use super::trace_details::{result_bytes, search_results, trace_durations};
 use crate::single_spans::finds_single_spans;
 
 /// The memory of a search result, as a multiple of its encoded size.
@@ -54,7 +51,7 @@ pub async fn collect_results(
     let mut batches = pin!(batches.peekable());
     while let Some(batch) = batches.next().await {
         let batch = batch?;
-        memory.grow(DECODED_FACTOR * batch_bytes(&batch, true))?;
+        memory.grow(DECODED_FACTOR * result_bytes(&batch)?)?;
         let traces = search_results(&batch)?;
         if let Some(SearchProgress { progress, reported }) = progress
             // The last batch is no progress: the caller answers with the whole result right after

@@ -137,6 +137,16 @@ pub fn search_results(batch: &RecordBatch) -> Result<Vec<tempo::TraceSearchMetad
     messages.iter().flatten().map(decode).collect()
 }
 
+/// Returns the size of the rows of a result batch. Its buffers can be far larger: they grow by doubling,
+/// and each buffer of a received batch reports the size of the whole message. Errors: `Internal`.
+pub(super) fn result_bytes(batch: &RecordBatch) -> Result<usize> {
+    let mut bytes = 0;
+    for column in batch.columns() {
+        bytes += column.to_data().get_slice_memory_size()?;
+    }
+    Ok(bytes)
+}
+
 /// Returns the duration of each trace of a result batch in nanoseconds. Errors: `Internal` if the
 /// batch has other columns.
 pub(super) fn trace_durations(batch: &RecordBatch) -> Result<&[i64]> {

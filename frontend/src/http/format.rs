@@ -12,7 +12,7 @@ use skein_query::ScanStats;
 
 use crate::{
     Frontend,
-    answer_memory::memory_of,
+    answer_memory::{Measured, memory_of},
     jsonpb::{self, ToJson},
 };
 
@@ -61,7 +61,7 @@ impl Format {
     pub(crate) fn write(
         self,
         frontend: &Frontend,
-        message: &(impl Message + ToJson),
+        message: &(impl Measured + ToJson),
         cost: &ScanStats,
     ) -> Result<Response> {
         let _memory = memory_of(message, &frontend.answer_memory())?;

@@ -121,6 +121,28 @@ async fn streamed(client: &Client, query: &str, limit: u32) -> Result<usize, ton
     Ok(ids.len())
 }
 
+/// An eighth of the default search for prompts of 1 MiB, with an eighth of the query memory of [`LIMIT`].
+#[test]
+fn a_search_returns_twenty_prompts() {
+    let mut settings = nothing_is_cut();
+    merge(&mut settings, json!({ "query_frontend": { "max_memory_bytes": LIMIT / 4 / 8 } }));
+    let server = Server::start(settings);
+    let (client, query) = (server.client(), "{ span.prompt != nil }");
+    let prompt = |trace: u64| format!("{trace:08}").repeat(16 << 10);
+    let call = |trace| Span {
+        attributes: vec![attribute("prompt", text(&prompt(trace)))],
+        ..span(trace, 1)
+    };
+    send(client, "shop", ["shop", "lib", ""], (1..=20).map(call).collect());
+    let reply = wait(get(client, "shop", "/api/search", &[("q", query)]));
+    assert_eq!(reply.status, 200, "{:.300}", reply.text());
+    let answer = reply.json();
+    for (at, trace) in (1..=20).rev().enumerate() {
+        let shown = &answer["traces"][at]["spanSets"][0]["spans"][0]["attributes"][0];
+        assert!(shown["value"]["stringValue"] == prompt(trace), "trace {trace}");
+    }
+}
+
 #[cfg(feature = "soak")]
 mod soak {
     use super::*;
