@@ -21,6 +21,7 @@
 //! | [`settings`] | the limits of an engine |
 //! | [`caches`] | all caches in memory, with their sizes and metrics |
 //! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
+//! | [`listed_spans`] | keeps live spans for the plans of other processes |
 //! | [`index_lookup`] | finds the indexed spans of traces that also have unindexed ones |
 //! | [`erasure`] | empties the caches after a deletion |
 //! | [`head_blocks`] | opens listed live spans, here or in other processes |
@@ -44,6 +45,7 @@ mod erasure;
 mod head_blocks;
 mod index_lookup;
 mod indexed_names;
+mod listed_spans;
 mod live_cache;
 mod local_live;
 

@@ -3,7 +3,8 @@
 //! An entry shares its spans with the ingester, so only its order counts. The order of a new version
 //! is made from that of the last one. An entry goes when there is a newer version or the head block
 //! is flushed, unless it was **listed**: then plans of other processes may still ask for it. After
-//! the flush, such an entry counts with all its spans.
+//! the flush, such an entry counts with all its spans. If it is evicted too early, it is made again
+//! from the [`ListedSpans`].
 
 use std::{
     collections::{HashMap, HashSet},
@@ -19,6 +20,8 @@ use skein_source::{
 };
 use skein_spans::BlockId;
 
+use super::listed_spans::ListedSpans;
+
 /// The queries of rules may read a version of live spans that was ordered this long ago. They run
 /// one after another while spans arrive. Each new version would be ordered and its split traces
 /// merged, which costs more than most rules themselves.
@@ -26,13 +29,15 @@ pub const RULES_LIVE_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a listed version stays after its last use if it is outdated and there is room.
 const LISTED_TIME: Duration = Duration::from_secs(300);
 /// How long the newest entries stay after their last use if they are outdated and there is no room.
-/// A plan follows its listing within this time.
+/// Most plans follow their listing within this time.
 const PLANNING_TIME: Duration = Duration::from_secs(2);
 /// This many entries stay whatever their size. A tenant has one open head block, and often one that
 /// is being flushed. Without their entries, each query would sort all spans again.
 const ENTRIES_MIN: usize = 2;
 /// The estimated memory of an entry besides its order and dictionaries, mostly for its schema.
 const ENTRY_BYTES: usize = 32 << 10;
+/// [`ListedSpans`] may take this many times the memory of the cache: by default, about two full head blocks.
+const LISTED_FACTOR: u64 = 4;
 
 #[derive(Debug)]
 struct Entry {
@@ -101,12 +106,14 @@ impl State {
 #[derive(Debug)]
 pub(super) struct LiveCache {
     state: Mutex<State>,
+    pub(super) listed: ListedSpans,
     bytes_max: u64,
 }
 
 impl LiveCache {
     pub(super) fn new(bytes_max: u64) -> Self {
-        Self { state: Mutex::default(), bytes_max }
+        let listed = ListedSpans::new(bytes_max.saturating_mul(LISTED_FACTOR));
+        Self { state: Mutex::default(), listed, bytes_max }
     }
 
     /// Returns the spans of `head_block` in block order. `is_listed` says that another process learns
@@ -186,6 +193,7 @@ impl LiveCache {
     /// Finds the head blocks that are no longer `live`, and drops the entries that nobody wants.
     /// `passed` is the time since the last call.
     pub(super) fn tidy(&self, live: &dyn LiveSpans, passed: Duration) {
+        self.listed.tidy(live, passed);
         let mut flushed: HashMap<TenantId, HashSet<BlockId>> = HashMap::new();
         for entry in self.state.lock().entries.iter().filter(|entry| !entry.is_flushed) {
             flushed.entry(entry.tenant.clone()).or_default().insert(entry.block);
@@ -212,6 +220,7 @@ impl LiveCache {
     /// Drops the versions of a tenant's head blocks that are no longer `live`, also listed ones.
     pub(super) fn forget_flushed(&self, tenant: &TenantId, live: &dyn LiveSpans) {
         let left: Vec<BlockId> = live.sizes(tenant).iter().map(|size| size.block).collect();
+        self.listed.forget(tenant, &left);
         let is_flushed = |it: &mut Entry| it.tenant == *tenant && !left.contains(&it.block);
         let gone: Vec<Entry> = self.state.lock().entries.extract_if(.., is_flushed).collect();
         drop(gone);

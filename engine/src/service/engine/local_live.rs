@@ -59,16 +59,18 @@ impl LocalLive {
         if let Some(source) = self.caches.live_spans.get(tenant, block, version) {
             return Ok(source);
         }
-        let live = self.spans.live(tenant);
-        let same = live
-            .iter()
-            .find(|head_block| head_block.block == block && head_block.set.version == version);
+        let same = self.caches.live_spans.listed.get(tenant, block, version).or_else(|| {
+            self.spans
+                .live(tenant)
+                .into_iter()
+                .find(|it| it.block == block && it.set.version == version)
+        });
         let gone = || {
             Error::unavailable(format!(
                 "version {version} of the live spans of block {block} is no longer available"
             ))
         };
-        same.map(|head_block| self.caches.live_spans.order(tenant, head_block, true))
+        same.map(|head_block| self.caches.live_spans.order(tenant, &head_block, true))
             .ok_or_else(gone)
     }
 

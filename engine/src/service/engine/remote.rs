@@ -35,7 +35,7 @@ use crate::{service::trace::TraceSources, service::trace::trace_in, sql::block_c
 #[derive(Debug, Default)]
 pub struct LocalListing {
     /// The head blocks that are not empty, each with its spans in block order. Another process can
-    /// fetch a listed version for as long as the cache of ordered spans keeps it.
+    /// fetch a listed version for a limited time, also after the flush.
     pub head_blocks: Vec<(LiveHeadBlock, Arc<MemorySource>)>,
     /// The newest blocks. The list is made after that of the live spans, so it includes spans that
     /// were flushed in between.
@@ -48,6 +48,7 @@ impl Engine {
     pub fn list_live(&self, tenant: &TenantId) -> LocalListing {
         let live = self.core.live.spans.live(tenant);
         let ordered = |head_block: LiveHeadBlock| {
+            self.core.caches.live_spans.listed.add(tenant, &head_block);
             let source = self.core.caches.live_spans.order(tenant, &head_block, true);
             (head_block, source)
         };

@@ -181,3 +181,39 @@ async fn flushed_spans_stay_only_for_the_plans_of_other_processes() {
         assert_eq!((0..1000).take_while(stays).count(), expected);
     }
 }
+
+#[tokio::test]
+async fn listed_versions_outlive_their_eviction_and_their_flush() {
+    let (tenant, block) = (TenantId::single(), BlockId::random());
+    for is_erased in [false, true] {
+        let world = Engines::new().await;
+        // No ordered version fits.
+        let settings =
+            EngineSettings { memory_source_bytes: 32 << 10, ..EngineSettings::default() };
+        let engine = Observed::new(&world, settings).engine;
+        let mut builder = SpanBuilder::default();
+        let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+        for trace in 1..=4_u8 {
+            builder.finish_span(
+                resource,
+                scope,
+                &SpanFields { trace_id: [trace; 16], ..SpanFields::default() },
+            );
+            world.live.replace(vec![skein_testkit::sources::head_block(block, builder.snapshot())]);
+            engine.list_live(&tenant);
+        }
+        world.live.replace(Vec::new());
+        let pass = |seconds| {
+            engine.core.caches.live_spans.tidy(&*world.live, Duration::from_secs(seconds))
+        };
+        let spans = |version| engine.live_outline(&tenant, block, version).ok().map(|it| it.spans);
+        pass(25);
+        assert_eq!([2, 1, 4, 3, 5].map(spans), [Some(2), Some(1), Some(4), Some(3), None]);
+        if is_erased {
+            engine.forget(&tenant);
+        } else {
+            pass(5);
+        }
+        assert_eq!([1, 4].map(spans), [None; 2]);
+    }
+}
