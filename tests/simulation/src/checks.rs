@@ -25,6 +25,7 @@ use crate::{
     spans::{USER, amount_of, name_of, otlp_span},
     store::INJECTED,
     time::{DAY, HOUR, MINUTE, shown},
+    traffic::TRACE_SPANS_MAX,
 };
 
 /// The reasons for which a query may fail.
@@ -223,7 +224,17 @@ impl Check<'_> {
             let spans = found.span_sets.iter().flat_map(|set| &set.spans);
             rows.extend(spans.map(|it| Row { trace, span: hex(&it.span_id) as u64, fields: None }));
         }
-        self.compare(&query, rows, |trace, span| search.matches(trace, span));
+        // An oversized trace must be found, but shows only one part. The warning names one such trace.
+        let named = answer.stats.oversized_trace.map(|id| u128::from_be_bytes(id.0));
+        let may_be_part = |trace: &Trace| {
+            let sent: u64 = trace.spans.iter().map(|span| 1 + span.copies).sum();
+            traces.contains(&trace.id)
+                && named.is_some_and(|id| id == trace.id || sent > TRACE_SPANS_MAX as u64)
+        };
+        let returned: BTreeSet<u64> = rows.iter().map(|row| row.span).collect();
+        self.compare(&query, rows, |trace, span| {
+            search.matches(trace, span) && (returned.contains(&span.id) || !may_be_part(trace))
+        });
         Some(traces)
     }
 

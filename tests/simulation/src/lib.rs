@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `scenarios` | draws the steps |
 //! | `scripts` | fixed steps for rare situations and for regressions |
-//! | `steps` | takes a step, with `traffic`, `erasing`, `corruption`, `mishaps` and `restores` |
+//! | `steps` | takes a step, with `traffic`, `growth`, `erasing`, `corruption`, `mishaps` and `restores` |
 //! | `world` | restarts the process, lets time pass, and runs the checks |
 //! | `model`, `checks` | what must be there and what must be gone; compares answers with that |
 //! | `rollups` | compares random queries with and without rollup tables |
@@ -21,6 +21,7 @@
 mod checks;
 mod corruption;
 mod erasing;
+mod growth;
 mod mishaps;
 mod model;
 pub mod partitions;
@@ -61,6 +62,8 @@ use self::{
 
 /// The number of scenarios in a phase.
 const PHASE_SCENARIOS: usize = 10;
+/// One in this many phases ends with a growing trace. It shares no factor with the number of kinds.
+const PHASES_PER_GROWTH: u64 = 3;
 
 /// A state in which Skein once went wrong, or easily could. Runs count how often they reach each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +99,8 @@ pub enum Situation {
     ExpiredObjectsReported,
     SearchedBesideArchive,
     RecoverableTraceErased,
+    LongRunningTrace,
+    OversizedTrace,
 }
 
 /// The parameters of a run.
@@ -196,6 +201,11 @@ impl Run {
                     world.focus = world.random.index(world.tenants.len());
                 }
                 scenarios::draw(&mut world.random, &kinds)
+                    .into_iter()
+                    .for_each(|it| take(world, it));
+            }
+            if self.seed.wrapping_add(phase) % PHASES_PER_GROWTH == 1 {
+                scenarios::draw_growth(&mut world.random, &kinds)
                     .into_iter()
                     .for_each(|it| take(world, it));
             }

@@ -19,6 +19,8 @@ const SLACK: u64 = 2 * SKEW_MAX + 80 * MINUTE;
 /// Within this time without faults, the process must have done all that is due. It covers the daily
 /// reconciliation, the grace period and an arrival window.
 pub const CATCH_UP: u64 = 3 * DAY + 12 * HOUR;
+/// The smaller size of patches. A larger trace may stay split, and then downsampling keeps it.
+pub const SMALL_PATCH_SPANS: u64 = 30;
 pub const REDACTED: &str = "[redacted]";
 
 /// The retention settings of a tenant. All times are nanoseconds.
@@ -124,6 +126,7 @@ pub struct Trace {
     /// The latest time from which the age of its blocks may count.
     pub arrival: u64,
     pub is_live: bool,
+    pub is_growing: bool,
     /// Other settings than the current ones may have decided what downsampling keeps of it.
     pub has_seen_other_rules: bool,
 }
@@ -300,7 +303,10 @@ impl Tenant {
         match trace.fate {
             Fate::Deleted => Presence::Forbidden,
             Fate::Untouched | Fate::Masked if self.is_promised(trace, span) => Presence::Required,
-            _ if !trace.has_seen_other_rules && self.is_overdue(trace, lifetime) => {
+            _ if !trace.has_seen_other_rules
+                && trace.spans.len() as u64 <= SMALL_PATCH_SPANS
+                && self.is_overdue(trace, lifetime) =>
+            {
                 Presence::Forbidden
             }
             _ => Presence::Optional,

@@ -48,6 +48,8 @@ pub struct Settings {
     pub overrides: Arc<Overrides>,
     pub has_compactor: bool,
     pub block_spans: usize,
+    /// A split trace with more spans is oversized.
+    pub whole_spans_max: u64,
     /// If false, the engine reads as it does from a local disk.
     pub is_store_slow: bool,
 }
@@ -104,7 +106,12 @@ impl Reader {
         settings: &Settings,
     ) -> Self {
         let bytes_per_wait = if settings.is_store_slow { 8 << 20 } else { 0 };
-        let limits = EngineSettings { partitions: 1, bytes_per_wait, ..EngineSettings::default() };
+        let limits = EngineSettings {
+            partitions: 1,
+            bytes_per_wait,
+            whole_trace_spans_max: settings.whole_spans_max,
+            ..EngineSettings::default()
+        };
         let engine = Arc::new(Engine::new(store, catalog.clone(), live, limits));
         Self { engine, catalog, poller }
     }
@@ -165,7 +172,7 @@ impl Node {
                 processes: Arc::new(OwnCopies { ingester: ingester.clone(), filter, engine }),
                 ..SchedulerParts::single(store, catalog, poller, clock, compaction).unwrap()
             };
-            compactor(parts, stop)
+            compactor(parts, settings.whole_spans_max, stop)
         });
         Self { reader, ingester, sink, scheduler, registry, ingesting, _stop }
     }
@@ -224,10 +231,15 @@ pub fn ingester(
     ClusterIngester::new(store.clone(), poller.clone(), clock.clone(), neighbours, holder, make)
 }
 
-pub fn compactor(parts: SchedulerParts, stop: watch::Receiver<bool>) -> Scheduler {
+pub fn compactor(
+    parts: SchedulerParts,
+    split_spans: u64,
+    stop: watch::Receiver<bool>,
+) -> Scheduler {
     let SchedulerParts { store, catalog, clock, settings, metrics, .. } = parts.clone();
     // With the usual share, segments of a few spans would have no rollups.
     let limits = JobLimits {
+        split_spans,
         settled_spans: 3,
         rollup_fraction: 1e9,
         tables: TableLimits::ALWAYS,

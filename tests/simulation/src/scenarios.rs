@@ -380,3 +380,17 @@ pub fn draw(random: &mut Random, kinds: &[Kind]) -> Vec<Step> {
     }
     steps
 }
+
+/// Returns the steps of a trace that grows between scenarios of `kinds`, and may be erased in the end.
+pub fn draw_growth(random: &mut Random, kinds: &[Kind]) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for _ in 0..2 {
+        steps.extend(std::iter::repeat_n(Step::Grow, 3 + random.index(3)));
+        steps.extend(draw(random, kinds));
+    }
+    if random.one_in(2) {
+        let erase = Step::Erase(erasure(random, true));
+        steps.extend([erase, pass(random, HOUR, 5 * HOUR), Step::Resend]);
+    }
+    steps
+}

@@ -16,7 +16,7 @@ use crate::{
     corruption::Target,
     erasing::Erasure,
     mishaps::GRACE_SECONDS,
-    model::{Policy, Span, Tenant, Trace},
+    model::{Policy, SMALL_PATCH_SPANS, Span, Tenant, Trace},
     spans::{has_text, otlp_span},
     steps::{Nanos, Step},
     store::Refusal,
@@ -89,11 +89,13 @@ pub enum Script {
     ResendsDuringAndAfterErasure,
     /// An undone mask cuts a segment that has a full block and the patch of a downsampled trace.
     MaskUndoneBesideWeights,
+    /// A trace grows until it fits no patch. It is downsampled, and then masked.
+    GrowingTrace,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -123,6 +125,7 @@ impl Script {
         Self::StartWithWrongClock,
         Self::ResendsDuringAndAfterErasure,
         Self::MaskUndoneBesideWeights,
+        Self::GrowingTrace,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -280,6 +283,16 @@ impl Script {
                 take(world, &[Resend, Kill(Nanos(0)), Resend, Index]);
                 assert_eq!(world.tenant().erased.len(), 2);
                 world.assert_erased_text_is_gone();
+            }
+            Self::GrowingTrace => {
+                world.merges = false;
+                world.write_overrides();
+                world.settings.compaction.max_compaction_spans = SMALL_PATCH_SPANS;
+                take(world, &[Grow; 7]);
+                assert!(world.reached.contains_key(&Situation::LongRunningTrace));
+                let mask = Erasure { is_mask: true, is_by_query: true, is_of_subject: true };
+                take(world, &[PassRetention, Grow, Erase(mask), hours(3), hours(3), hours(3)]);
+                assert_eq!(world.tenant().erased.len(), 1);
             }
             Self::ClockJump => {
                 take(world, &[send, Index]);

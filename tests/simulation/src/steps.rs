@@ -39,6 +39,8 @@ impl std::fmt::Debug for Nanos {
 pub enum Step {
     Send(Traffic),
     SendLate(Late),
+    /// Adds spans to a growing trace, with flushes and an indexing job in between.
+    Grow,
     /// Sends a young trace and all erased ones again.
     Resend,
     Flush,
@@ -102,6 +104,7 @@ impl Simulation {
         match step {
             Step::Send(traffic) => self.send(traffic),
             Step::SendLate(late) => self.send_late(late),
+            Step::Grow => self.grow(),
             Step::Resend => {
                 self.resend();
                 self.resend_erased();

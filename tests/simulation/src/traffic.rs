@@ -15,8 +15,8 @@ use crate::{
     world::Simulation,
 };
 
-/// A trace gets late spans up to this size. It must fit into a patch.
-const TRACE_SPANS_MAX: usize = 8;
+/// A trace gets late spans up to this size. Only growing traces get larger.
+pub const TRACE_SPANS_MAX: usize = 8;
 const SERVICE: &str = "shop";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Late {
 }
 
 impl Simulation {
-    fn new_span(&mut self, trace_start: u64, parent: u64, is_error: bool) -> Span {
+    pub fn new_span(&mut self, trace_start: u64, parent: u64, is_error: bool) -> Span {
         self.last_span_id += 1;
         Span {
             id: self.last_span_id,
@@ -130,12 +130,19 @@ impl Simulation {
         };
         let Some(id) = self.any_trace(is_young) else { return };
         self.note(format!("  trace {id:x}"));
+        self.resend_from(id, 0);
+    }
+
+    /// Sends the spans of a trace again, from the position `first` on.
+    pub fn resend_from(&mut self, id: u128, first: usize) {
         let trace = &self.tenant().traces[&id];
-        let attempts = self
-            .push(SERVICE, trace.spans.iter().map(|it| otlp_span(id, &trace.user, it)).collect());
+        let attempts = self.push(
+            SERVICE,
+            trace.spans[first..].iter().map(|it| otlp_span(id, &trace.user, it)).collect(),
+        );
         let trace = self.tenant_mut().traces.get_mut(&id).unwrap();
         trace.is_live = true;
-        trace.spans.iter_mut().for_each(|span| span.copies += attempts);
+        trace.spans[first..].iter_mut().for_each(|span| span.copies += attempts);
     }
 
     /// Sends the original spans of all erased traces again. The model does not change.
@@ -162,7 +169,7 @@ impl Simulation {
     }
 
     /// Sends new spans, and adds them to the model.
-    fn add(&mut self, added: Vec<(u128, Span)>) {
+    pub fn add(&mut self, added: Vec<(u128, Span)>) {
         let Some((first, last)) = added.first().zip(added.last()) else { return };
         self.note(format!("  spans {} to {}", first.1.id, last.1.id));
         let traces = &self.tenant().traces;

@@ -12,14 +12,14 @@ use object_store::ObjectStore;
 use skein_base::tenant::TenantId;
 use skein_catalog::manifest::Manifest;
 use skein_compact::CompactionSettings;
-use skein_source::live::LiveSpans;
+use skein_source::{live::LiveSpans, split::WHOLE_TRACE_SPANS_MAX};
 use skein_testkit::{random::Random, sources::TestLive};
 
 use crate::{
     Situation,
     checks::{Check, Excuses, Questions},
     corruption::Damage,
-    model::{Tenant, Trace},
+    model::{SMALL_PATCH_SPANS, Tenant, Trace},
     process::{Node, Process, Reader, Settings},
     restores::Backup,
     scenarios::policy,
@@ -62,12 +62,13 @@ impl Simulation {
     pub fn new(mut random: Random, time: Arc<Time>, is_recorded: bool) -> Self {
         let settings = Settings {
             compaction: CompactionSettings {
-                max_compaction_spans: random.pick(&[30, 1_000_000]),
+                max_compaction_spans: random.pick(&[SMALL_PATCH_SPANS, 1_000_000]),
                 ..CompactionSettings::default()
             },
             overrides: Arc::default(),
             has_compactor: true,
             block_spans: random.pick(&[12, 100_000, 100_000]),
+            whole_spans_max: WHOLE_TRACE_SPANS_MAX,
             is_store_slow: !random.one_in(3),
         };
         let names = &["shop", "bank", "game"][..2 + random.index(2)];

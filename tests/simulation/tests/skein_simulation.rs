@@ -47,6 +47,8 @@ const SITUATIONS: &[Situation] = &[
     Situation::ExpiredObjectsReported,
     Situation::SearchedBesideArchive,
     Situation::RecoverableTraceErased,
+    Situation::LongRunningTrace,
+    Situation::OversizedTrace,
 ];
 
 /// Returns the seed that the environment asks for.
@@ -94,6 +96,7 @@ fn scripts_keep_to_the_model() {
             Script::ExpiredObjects => Some(Situation::ExpiredObjectsReported),
             Script::ArchivedObjects => Some(Situation::SearchedBesideArchive),
             Script::DeletionsDuringUndo => Some(Situation::RecoverableTraceErased),
+            Script::GrowingTrace => Some(Situation::OversizedTrace),
             _ => None,
         };
         for seed in 0..sample_or_all(1, 5) {
