@@ -1,6 +1,9 @@
 //! Encodes ordered spans as the objects of a block. The data file is written column by column, so
 //! only one column of one row group is unpacked at a time.
 
+mod dictionary;
+mod runs;
+
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use arrow::{
@@ -36,6 +39,7 @@ use skein_spans::{
     tree::TraceRows,
 };
 
+use self::dictionary::DictionaryEncoder;
 use super::{
     bloom,
     checksums::Checksums,
@@ -124,16 +128,28 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     add_encoded_arrow_schema_to_metadata(&schema, &mut properties);
     let properties = Arc::new(properties);
     let parquet_schema = ArrowSchemaConverter::new().convert(&schema)?;
-    let mut file =
-        SerializedFileWriter::new(Vec::new(), parquet_schema.root_schema_ptr(), properties)?;
+    let mut file = SerializedFileWriter::new(
+        Vec::new(),
+        parquet_schema.root_schema_ptr(),
+        properties.clone(),
+    )?;
+    let mut dictionaries = DictionaryEncoder::new(&properties);
     let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
     let (mut found, mut pages) =
         (Found { large_values, ..Found::new(spans) }, PagePlaces::default());
     for (number, group) in groups.iter().enumerate() {
         let range = rows_of(group);
-        let mut writers = factory.create_column_writers(number)?.into_iter().enumerate();
+        let mut writers = factory.create_column_writers(number)?.into_iter().enumerate().peekable();
         let mut out = file.next_row_group()?;
         let mut write = |field: &FieldRef, slices: &[ArrayRef]| -> Result<()> {
+            if let ([array], Some(&(at, _))) = (slices, writers.peek())
+                && let Some((bytes, chunk)) =
+                    dictionaries.encode(parquet_schema.column(at), &**array)?
+            {
+                writers.next();
+                out.append_column(&bytes, chunk)?;
+                return Ok(());
+            }
             let slices = slices
                 .iter()
                 .map(|slice| compute_leaves(field, slice))
