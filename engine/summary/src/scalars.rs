@@ -121,16 +121,25 @@ pub(crate) fn visit_rest(
     scope: RestScope,
     mut visit: impl FnMut(&[u8], &[u8]),
 ) -> Result<()> {
+    visit_pairs(frame, scope, |pair| {
+        if let Ok(KeyValue { key, value: Some(value) }) = KeyValue::parse(pair) {
+            visit(key, value);
+        }
+    })
+}
+
+/// Works like [`visit_rest`], but visits whole `KeyValue` messages.
+pub(crate) fn visit_pairs(
+    frame: &Frame,
+    scope: RestScope,
+    mut visit: impl FnMut(&[u8]),
+) -> Result<()> {
     let Some((messages, number)) = rest_of(frame, scope)? else { return Ok(()) };
     let messages = messages.as_binary_opt::<i32>();
     let messages = messages
         .ok_or_else(|| Error::data("an attribute column does not contain encoded messages"))?;
     visit_rows(messages.nulls(), messages.len(), |row| {
-        for pair in fields_of(messages.value(row), number).flatten() {
-            if let Ok(KeyValue { key, value: Some(value) }) = KeyValue::parse(pair) {
-                visit(key, value);
-            }
-        }
+        fields_of(messages.value(row), number).flatten().for_each(&mut visit);
     });
     Ok(())
 }

@@ -5,8 +5,9 @@ use skein_base::error::{Error, Result};
 use skein_catalog::segment::{Section, SegmentWriter};
 use skein_eval::{Frame, vector::Vector};
 use skein_source::SourceRef;
-use skein_spans::{schema::Column, value::Value};
+use skein_spans::{otlp::wire::KeyValue, schema::Column, value::Value};
 use skein_traceql::FieldRef;
+use twox_hash::XxHash64;
 
 use super::{
     EVENT, INSTRUMENTATION, INTRINSICS, RESOURCE, ROW_SCOPES, SCOPES, SPAN, Types, field_key,
@@ -17,8 +18,11 @@ use super::{
     slots, visit_names,
 };
 use crate::scalars::{
-    Scalar, columns_of, used_entries, visit_column, visit_encoded, visit_intrinsic, visit_rest,
+    Scalar, columns_of, used_entries, visit_column, visit_encoded, visit_intrinsic, visit_pairs,
 };
+
+/// The most entries of [`NamesBuilder::added`], which then takes about a megabyte.
+const ADDED_MAX: usize = 100_000;
 
 /// Collects the section `names` of an indexing job. Add each block, and then its row groups.
 #[derive(Debug, Default)]
@@ -28,6 +32,9 @@ pub struct NamesBuilder {
     /// The attributes by name, for each of [`SCOPES`].
     attributes: [HashMap<Box<[u8]>, Values>; SCOPES.len()],
     intrinsics: [Values; INTRINSICS.len()],
+    /// Hashes of attributes without a column whose values are listed already. Most of them repeat, and a
+    /// look-up in the sets of thousands of keys misses the CPU cache several times.
+    added: HashSet<u64>,
     names_bytes: usize,
     values_bytes: usize,
     lacks_names: bool,
@@ -91,9 +98,17 @@ impl NamesBuilder {
                     visit_column(&column, |value| values.add(value, total));
                 }
             }
-            visit_rest(frame, rest, |key, message| {
-                if let Some(values) = attributes.get_mut(key) {
+            let (added, seed) = (&mut self.added, place_of(scope) as u64);
+            visit_pairs(frame, rest, |pair| {
+                let hash = XxHash64::oneshot(seed, pair);
+                if !added.contains(&hash)
+                    && let Ok(KeyValue { key, value: Some(message) }) = KeyValue::parse(pair)
+                    && let Some(values) = attributes.get_mut(key)
+                {
                     values.add_encoded(message, total);
+                    if !values.is_unlisted && added.len() < ADDED_MAX {
+                        added.insert(hash);
+                    }
                 }
             })?;
         }

@@ -81,10 +81,11 @@ impl Accumulator {
     pub(super) fn add(&mut self, chunk: &Chunk, rows: &[&Row], exemplars: &[&Exemplar]) {
         let Table { slot_seconds, chunk_seconds, .. } = self.table;
         let (mut keys, mut labels) = (vec![None; chunk.keys.len()], vec![None; chunk.labels.len()]);
+        let mut scratch = Vec::new();
         let first_second = rows.first().map_or(0, |row| row.second / chunk_seconds * chunk_seconds);
         for &row in rows {
             let key = *keys[row.key as usize]
-                .get_or_insert_with(|| self.key_of(chunk, row.key, &mut labels));
+                .get_or_insert_with(|| self.key_of(chunk, row.key, &mut labels, &mut scratch));
             let slot = (row.second - first_second) / slot_seconds;
             let second = first_second + slot * slot_seconds;
             let is_at_end = row.second + u64::from(row.exact_offset) == second + slot_seconds;
@@ -106,15 +107,22 @@ impl Accumulator {
         }
     }
 
-    /// Returns the own number of a key of `chunk`. `known` has the own numbers of its labels.
-    fn key_of(&mut self, chunk: &Chunk, key: u32, known: &mut [Option<u32>]) -> u32 {
+    /// Returns the own number of a key of `chunk`. `known` has the own numbers of its labels,
+    /// and `own` is a buffer.
+    fn key_of(
+        &mut self,
+        chunk: &Chunk,
+        key: u32,
+        known: &mut [Option<u32>],
+        own: &mut Vec<u32>,
+    ) -> u32 {
         let Self { labels, services, aliases, key_bytes, service_keys_max, .. } = self;
         let theirs = || chunk.keys[key as usize].iter().map(|&at| (at, &chunk.labels[at as usize]));
         let name = theirs().find(|(_, label)| &*label.dimension == SERVICE);
         let name =
             name.map(|(at, it)| *known[at as usize].get_or_insert_with(|| labels.number_of(it)));
         let service = services.entry(name).or_default();
-        let mut own = Vec::with_capacity(chunk.keys[key as usize].len());
+        own.clear();
         for (at, label) in theirs() {
             own.push(if service.dropped.contains(&label.dimension) {
                 labels.number_of(&Label::dropped(&label.dimension))
@@ -123,13 +131,13 @@ impl Accumulator {
             });
         }
         own.sort_unstable();
-        if let Some(&number) = service.keys.get(&own) {
+        if let Some(&number) = service.keys.get(own.as_slice()) {
             return number;
         }
         let number = aliases.len() as u32;
         aliases.push(number);
-        *key_bytes += KEY_BYTES + size_of_val(&*own);
-        service.keys.insert(own, number);
+        *key_bytes += KEY_BYTES + size_of_val(own.as_slice());
+        service.keys.insert(own.clone(), number);
         while service.keys.len() > service_keys_max.saturating_add(service.excess) {
             match service.widest_dimension(labels) {
                 Some((_, values))
@@ -171,21 +179,34 @@ impl Accumulator {
             numbers[key] = numbers[alias as usize];
         }
         rows.iter_mut().for_each(|row| row.key = numbers[row.key as usize]);
-        let order = |row: &Row| (row.key, row.class, row.second, row.exact_offset);
-        rows.sort_unstable_by_key(order);
-        rows.dedup_by(|next, kept| {
-            let is_same = order(next) == order(kept);
-            if is_same {
-                kept.add(next);
-            }
-            is_same
-        });
-        let mut exemplars: Vec<Exemplar> =
-            exemplars.into_iter().map(|((key, _), span)| (numbers[key as usize], span)).collect();
-        exemplars.sort_unstable_by_key(|(key, it)| (*key, band_of(it.duration_nanos), rank_of(it)));
-        exemplars.dedup_by_key(|(key, span)| (*key, band_of(span.duration_nanos)));
-        Chunk { labels: used, keys, rows, exemplars }
+        let renumbered =
+            |((key, band), span): ((u32, u8), ExampleSpan)| ((numbers[key as usize], band), span);
+        let mut exemplars: Vec<_> = exemplars.into_iter().map(renumbered).collect();
+        exemplars
+            .sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| rank_of(&a.1).cmp(&rank_of(&b.1))));
+        exemplars.dedup_by_key(|it| it.0);
+        let exemplars = exemplars.into_iter().map(|((key, _), span)| (key, span)).collect();
+        Chunk { labels: used, keys, rows: in_stored_order(&rows), exemplars }
     }
+}
+
+/// Sorts the rows of one chunk by key, class and time, and adds up those that are equal in these.
+fn in_stored_order(rows: &[Row]) -> Vec<Row> {
+    // Rows are slow to move and to compare. A chunk has at most a day, so their order fits one number.
+    let first_second = rows.iter().map(|row| row.second).min().unwrap_or(0);
+    let order_of = |row: &Row| {
+        let time = 2 * (row.second - first_second) + u64::from(row.exact_offset > 0);
+        (u64::from(row.key) << 32) | (u64::from(row.class) << 24) | time
+    };
+    let mut order: Vec<(u64, &Row)> = rows.iter().map(|row| (order_of(row), row)).collect();
+    order.sort_unstable_by_key(|it| it.0);
+    let mut sorted = Vec::with_capacity(rows.len());
+    for same in order.chunk_by(|a, b| a.0 == b.0) {
+        let mut sum = *same[0].1;
+        same[1..].iter().for_each(|it| sum.add(it.1));
+        sorted.push(sum);
+    }
+    sorted
 }
 
 /// The exemplar with the lowest rank is kept. The hash spreads exemplars over time.

@@ -24,8 +24,8 @@ use super::{
     accumulator::Accumulator,
     chunk::{Chunk, Exemplar, Label, Row, StoredChunk, compressed},
     directory::{DroppedDimension, Member, TableChunk, TableDirectory},
-    extraction::{Extraction, roots_of},
-    layout::{COUNTS_TABLE, DimensionSet, FINE_TABLES, ROOT_TABLE, SERVICE, TABLES, is_base},
+    extraction::Extraction,
+    layout::{COUNTS_TABLE, DimensionSet, FINE_TABLES, SERVICE, TABLES, is_base},
     ranges_of, second_of,
 };
 
@@ -188,10 +188,7 @@ impl TablesBuilder {
             {
                 continue;
             }
-            let chunk = if number == ROOT_TABLE {
-                let roots = rows & &roots_of(frame)?;
-                Extraction::new(frame, &roots)?.rows(table.set, table.slot_seconds, &[])?
-            } else if table.set == DimensionSet::Service {
+            let chunk = if table.set == DimensionSet::Service {
                 spans.rows(table.set, TABLES[COUNTS_TABLE].slot_seconds, &self.custom)?
             } else {
                 spans.rows(table.set, table.slot_seconds, &self.custom)?

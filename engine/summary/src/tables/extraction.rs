@@ -34,6 +34,8 @@ use crate::rollup::rollup_needs;
 
 /// A frame has no rows for the instance tables if its resources times their keys are more.
 const RESOURCE_VALUES_MAX: usize = 1 << 19;
+/// Few keys have more labels.
+const USUAL_LABELS_MAX: usize = 24;
 /// In place of the number of a label: the span lacks the dimension.
 const NO_LABEL: u32 = u32::MAX;
 /// In place of a kind or a status that is null.
@@ -95,7 +97,7 @@ impl Trie {
     }
 
     fn labels_of(&self, mut node: u32) -> Vec<u32> {
-        let mut labels = Vec::new();
+        let mut labels = Vec::with_capacity(USUAL_LABELS_MAX);
         while node > 0 {
             let (parent, label) = self.nodes[node as usize - 1];
             labels.push(label);
@@ -136,6 +138,8 @@ pub(super) struct Extraction<'a> {
     spans: Vec<Span>,
     groups: Vec<SpanGroup>,
     labels: Labels,
+    /// By dimension, the position and the label of each used resource. All sets share some dimensions.
+    resource_labels: HashMap<Arc<str>, Vec<(usize, u32)>>,
 }
 
 impl<'a> Extraction<'a> {
@@ -167,7 +171,14 @@ impl<'a> Extraction<'a> {
             let class = class_of(duration_nanos);
             spans.push(Span { row, group, class, start_unix_nano: starts[row], duration_nanos });
         }
-        Ok(Self { frame, chosen: rows.clone(), spans, groups, labels: Labels::default() })
+        Ok(Self {
+            frame,
+            chosen: rows.clone(),
+            spans,
+            groups,
+            labels: Labels::default(),
+            resource_labels: HashMap::new(),
+        })
     }
 
     /// Returns the seconds in which the spans start.
@@ -205,11 +216,20 @@ impl<'a> Extraction<'a> {
                 trie.extend(&mut lists, &self.of_vector(&format!("{SPAN}{key}"), &vector));
             }
         }
-        self.chunk_of(&trie, &lists, slot_seconds).map(Some)
+        let is_counted =
+            |span: &&Span| set != DimensionSet::Root || self.groups[span.group as usize].parent < 0;
+        self.chunk_of(self.spans.iter().filter(is_counted).copied(), &trie, &lists, slot_seconds)
+            .map(Some)
     }
 
     /// `lists` has a node of `trie` for each row of the frame.
-    fn chunk_of(&self, trie: &Trie, lists: &[u32], slot_seconds: u64) -> Result<Chunk> {
+    fn chunk_of(
+        &self,
+        spans: impl Iterator<Item = Span>,
+        trie: &Trie,
+        lists: &[u32],
+        slot_seconds: u64,
+    ) -> Result<Chunk> {
         let traces = FrameTraces::of(self.frame)?;
         let mut chunk = Chunk { labels: self.labels.list.clone(), ..Chunk::default() };
         // For each node its key, and a bit for each band that has an exemplar.
@@ -217,7 +237,7 @@ impl<'a> Extraction<'a> {
         let mut places: HashMap<(u64, u32, u8, bool), u32> =
             HashMap::with_capacity(self.spans.len() / 8);
         let mut slot = 0..slot_seconds;
-        for &Span { row, class, start_unix_nano, duration_nanos, .. } in &self.spans {
+        for Span { row, class, start_unix_nano, duration_nanos, .. } in spans {
             let (node, second) = (lists[row], second_of(start_unix_nano));
             // Neighbouring spans usually share a slot, and a division is slow.
             if !slot.contains(&second) {
@@ -282,10 +302,16 @@ impl<'a> Extraction<'a> {
         for key in table.keys() {
             let dimension: Arc<str> = format!("{RESOURCE}{key}").into();
             if set.has(&dimension, custom) {
-                let values = table.values_at(key, &used);
-                let labels = values.iter().map(|it| number_of(&mut self.labels, &dimension, it));
-                let labels: Vec<(usize, u32)> = labels.enumerate().collect();
-                trie.extend(&mut lists, &labels);
+                let labels =
+                    self.resource_labels.entry(dimension).or_insert_with_key(|dimension| {
+                        let values = table.values_at(key, &used);
+                        values
+                            .iter()
+                            .map(|it| number_of(&mut self.labels, dimension, it))
+                            .enumerate()
+                            .collect()
+                    });
+                trie.extend(&mut lists, labels);
             }
         }
         let list_of = |group: &SpanGroup| lists[used.partition_point(|&id| id < group.resource)];

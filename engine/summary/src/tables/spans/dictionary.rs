@@ -1,6 +1,6 @@
 //! Codes the values of one column of a service, and gives up those of a high-cardinality column.
 
-use hashbrown::HashMap;
+use skein_spans::pool::Pool;
 
 use super::{
     fields::{
@@ -41,8 +41,8 @@ pub(super) enum Kept {
 
 #[derive(Debug, Default)]
 pub(super) struct Dictionary {
-    /// The code of each value. Codes begin at 1.
-    codes: HashMap<Box<[u8]>, u32>,
+    /// The code of a value is its number here plus one.
+    codes: Pool,
     rows: usize,
     pub(super) kept: Kept,
     /// True if a row has a value that TraceQL does not see.
@@ -68,8 +68,8 @@ impl Dictionary {
             Kept::Plain(code) if may_be_id(value) => return (code, false),
             _ => {}
         }
-        if let Some(&code) = self.codes.get(value) {
-            return (code, false);
+        if let Some(number) = self.codes.find(value) {
+            return (number + 1, false);
         }
         if !is_shared(column) && self.codes.len() >= CODED_NUMBERS_MAX && is_number(value) {
             return (INLINE, false);
@@ -81,7 +81,7 @@ impl Dictionary {
         {
             self.kept = Kept::Plain(self.insert(LONG_TEXT));
         } else {
-            (self.kept, self.codes) = (Kept::Nothing, HashMap::new());
+            (self.kept, self.codes) = (Kept::Nothing, Pool::default());
         }
         self.look_up(value, column)
     }
@@ -101,16 +101,12 @@ impl Dictionary {
     }
 
     fn insert(&mut self, value: &[u8]) -> u32 {
-        let code = self.codes.len() as u32 + 1;
-        self.codes.insert(value.into(), code);
-        code
+        self.codes.intern(value) + 1
     }
 
     /// Returns the values in the order of their codes.
     pub(super) fn values(&self) -> Vec<&[u8]> {
-        let mut values = vec![&[][..]; self.codes.len()];
-        self.codes.iter().for_each(|(value, &code)| values[code as usize - 1] = value);
-        values
+        (0..self.codes.len() as u32).map(|number| self.codes.get(number)).collect()
     }
 
     /// Returns the stored dictionary of the plain column, and its code for each own code.
