@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | this one | compares lists of trace ids |
+//! | `id_filter` | compares one such list with many |
 //! | `parts` | [`SplitTraces`]: where the parts of each trace are, from indexes alone |
 //! | `reading` | reads columns of parts, once per row group |
 //! | `batches` | divides traces into merge batches of bounded size |
@@ -14,6 +15,7 @@
 mod batches;
 mod cache;
 mod duplicates;
+mod id_filter;
 mod merge;
 mod oversized;
 mod parts;
@@ -24,6 +26,7 @@ use std::collections::BTreeSet;
 pub use self::{
     cache::SplitCache,
     duplicates::only_span_keys,
+    id_filter::IdFilter,
     merge::{Projection, all_columns, merge_traces},
     oversized::{OversizedTrace, TraceSize, WHOLE_TRACE_SPANS_MAX},
     parts::{PartSource, SplitTraces},

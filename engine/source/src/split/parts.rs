@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use skein_catalog::ranges::Ranges;
 use skein_spans::BlockId;
 
-use super::{TraceSize, visit_common};
+use super::{IdFilter, TraceSize};
 use crate::SourceRef;
 
 /// A source that may have parts of split traces.
@@ -61,9 +61,10 @@ impl SplitTraces {
     /// Finds the parts of the traces `ids`, which must ascend.
     pub fn of(ids: Vec<u128>, sources: Arc<[PartSource]>) -> Self {
         let (mut found, mut offsets) = (Vec::new(), vec![0_u32; ids.len() + 1]);
+        let filter = IdFilter::new(&ids);
         for (PartSource { spans, hidden, .. }, source) in sources.iter().zip(0..) {
             let (index, groups) = (spans.traces(), spans.row_groups());
-            visit_common(&ids, index.ids(), |trace, at| {
+            filter.visit_common(index.ids(), |trace, at| {
                 let rows = index.range(at);
                 let group = groups.partition_point(|it| it.first_row as usize <= rows.start);
                 if group == 0 || rows.is_empty() || hidden.contains(rows.start as u64) {

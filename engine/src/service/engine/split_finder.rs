@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use skein_base::tenant::TenantId;
 use skein_blocks::open_block::OpenBlock;
-use skein_source::split::{add_common, ids_in_several};
+use skein_source::split::{IdFilter, ids_in_several};
 use skein_spans::BlockId;
 
 use super::{caches::Caches, index_lookup::LiveIds};
@@ -88,6 +88,9 @@ impl SplitFinder {
 /// Adds the ids that one of the first `count` lists has in common with any other.
 fn add_common_of_first(lists: &[&[u128]], count: usize, ids: &mut Vec<u128>) {
     for (at, list) in lists[..count].iter().enumerate() {
-        lists[at + 1..].iter().for_each(|other| add_common(list, other, ids));
+        let filter = IdFilter::new(list);
+        for other in &lists[at + 1..] {
+            filter.visit_common(other, |own, _| ids.push(list[own]));
+        }
     }
 }
