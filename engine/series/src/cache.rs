@@ -2,7 +2,8 @@
 //! function.
 //!
 //! A block never changes, and neither do traces that were merged from blocks. So a pipeline and a
-//! function always give the same series for one of their row groups.
+//! function always give the same series for one of their row groups. The same holds for given rows of a
+//! rollup table.
 //!
 //! An entry uses the grid of the query (length and phase of the intervals) but covers **all** times
 //! of the row group. Each query moves it to its own window. So when a dashboard refreshes, only new
@@ -51,6 +52,10 @@ use super::{batch, compare::HighCardinality, packed::PackedBatch};
 const INTERVALS_MAX: u64 = 1 << 14;
 /// An entry may take at most this fraction of the cache.
 const ENTRY_PART: u64 = 16;
+/// New entries are compressed once this fraction of the cache is in use. Until then, speed matters more.
+const UNCOMPRESSED_PART: u64 = 4;
+/// The size of a packed row that has only a series, an interval and a count.
+const PACKED_ROW_BYTES: u64 = 16;
 /// The memory that the cache itself needs per entry, estimated from the fields of its lists and
 /// tables.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
@@ -91,6 +96,8 @@ pub enum Origin {
     Block(BlockId),
     /// The traces that were merged from some blocks, by the digest of the merge.
     Merged(u64),
+    /// Rows of a rollup table, by the index segment and a digest of the rows that count.
+    Table(BlockId, u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -304,6 +311,25 @@ impl PartialCache {
         Some(Slot { key, own, offset, intervals: *intervals, known: None })
     }
 
+    /// Works like [`slot`](Self::slot) for rows of a rollup table whose spans start in `times`.
+    pub fn table_slot(
+        &self,
+        origin: Origin,
+        times: RangeInclusive<u64>,
+        shape: &Arc<str>,
+        intervals: &Intervals,
+    ) -> Option<Slot> {
+        let (grid, own, offset) = place(times, intervals, true)?;
+        let (origin, excluded) = (Some(origin), Box::default());
+        let key = Key { shape: shape.clone(), grid, origin, group: 0, excluded };
+        Some(Slot { key, own, offset, intervals: *intervals, known: None })
+    }
+
+    /// Returns false if the cache has no capacity.
+    pub fn is_enabled(&self) -> bool {
+        self.bytes_max > 0
+    }
+
     /// Looks up `slot`. Errors: `Internal`.
     pub fn get(&self, slot: &Slot) -> Result<Found> {
         let entry = self.entries.get(&slot.key).filter(|entry| match entry {
@@ -330,13 +356,25 @@ impl PartialCache {
     /// Returns them in the intervals of the query. Errors: `Internal`.
     pub fn put(&self, slot: Slot, series: &RecordBatch) -> Result<RecordBatch> {
         let in_query = slot.to_query(series)?;
-        let (packed, now) = (PackedBatch::of(series, batch::nothing())?, self.age_seconds());
+        let (mut packed, now) = (PackedBatch::of(series, batch::nothing())?, self.age_seconds());
+        // The counts of `compare()` have a compact encoding of their own.
+        if slot.known.is_none() && self.should_compress(&packed, series.num_rows()) {
+            packed.compress()?;
+        }
         self.evict_idle(now);
         let packed =
             Entry::Kept(Arc::new(KeptSeries { packed, used_seconds: now.into() }), slot.known);
         let fits = u64::from(weight(&slot.key, &packed)) <= self.bytes_max / ENTRY_PART;
         self.entries.insert(slot.key, if fits { packed } else { Entry::TooLarge });
         Ok(in_query)
+    }
+
+    fn should_compress(&self, packed: &PackedBatch, rows: usize) -> bool {
+        let (bytes, entry_max) = (packed.memory_bytes() as u64, self.bytes_max / ENTRY_PART);
+        let uncompressed_max = self.bytes_max / UNCOMPRESSED_PART;
+        // No query reserves the memory of an unpacked entry, so compression must not admit huge ones.
+        let is_bounded = bytes <= uncompressed_max && rows as u64 * PACKED_ROW_BYTES <= entry_max;
+        is_bounded && (bytes > entry_max / 2 || self.entries.weighted_size() > uncompressed_max)
     }
 
     /// Returns the encoded counts of the baseline with this name.

@@ -221,12 +221,6 @@ impl Exemplars {
         }
     }
 
-    /// Works like [`take_turns`](Self::take_turns), but leaves it to a later merge to drop slots.
-    /// This is for series with spans outside the window, which must not push back those inside.
-    pub fn take_turns_later(&mut self, most: u32) {
-        self.by_turns = most;
-    }
-
     /// Returns the number of exemplars that the series share by turns, or 0.
     pub fn by_turns(&self) -> u32 {
         self.by_turns

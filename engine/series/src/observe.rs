@@ -107,7 +107,7 @@ impl Observer {
     pub fn in_intervals(&self, intervals: Intervals, memory: Reservation) -> Self {
         let mut partial =
             Partial::new(self.detail.cell_kind(&self.function), intervals.count(), memory);
-        partial.exemplars_mut().take_turns_later(self.detail.exemplars_by_turns());
+        partial.exemplars_mut().take_turns(self.detail.exemplars_by_turns());
         let picker = self.picker.as_ref().map(|picker| picker.in_intervals(&intervals));
         Self {
             function: self.function.clone(),
@@ -118,6 +118,11 @@ impl Observer {
             known: KnownSeries::default(),
             ignores_weights: false,
         }
+    }
+
+    /// Returns the time grid of the series.
+    pub fn intervals(&self) -> Intervals {
+        self.intervals
     }
 
     /// Says how other queries can reuse these series. None if they cannot.
@@ -131,9 +136,10 @@ impl Observer {
         // one series per value of an attribute, but only a total if there are too many values.
         // Values from outside would count towards that limit. Second, a series keeps one exemplar
         // per stretch of time and class of values. If the stretch reaches beyond the window, a span
-        // from outside may take the place of one inside.
+        // from outside may take the place of one inside. If the series take turns, any such span may.
         let counts_outside = matches!(self.function, MetricsFunction::Compare { .. });
         let by_window = counts_outside
+            || self.detail.exemplars_by_turns() > 0
             || stretches.is_some_and(|stretches| !stretches.are_whole(&self.intervals));
         let stretch = stretches.map_or(0, Stretches::length);
         Some(Reuse {

@@ -1,17 +1,24 @@
 //! Packs record batches that stay in memory for long. A column is not stored if it equals that of a
 //! common batch, which the caller also has when it unpacks. A column with one value is stored as
-//! one row, and repeated byte strings are stored once.
+//! one row, and repeated byte strings are stored once. Large columns can also be compressed.
+
+use std::cell::RefCell;
 
 use arrow::{
-    array::{Array, ArrayRef, AsArray, UInt32Array},
+    array::{Array, ArrayData, ArrayRef, AsArray, UInt32Array, make_array},
+    buffer::{MutableBuffer, NullBuffer},
     compute::{cast, take},
     datatypes::{DataType, SchemaRef},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use skein_base::error::Result;
+use skein_base::error::{Error, Result};
+use zstd::bulk::{Compressor, Decompressor};
 
 /// Byte strings of at most this total size get no dictionary, which would be no smaller.
 const FEW_BYTES: usize = 256;
+/// Smaller columns are not compressed.
+const COMPRESSED_BYTES_MIN: usize = 1024;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// A batch in few bytes.
 #[derive(Debug)]
@@ -31,6 +38,20 @@ enum PackedColumn {
     Distinct(ArrayRef),
     /// The unchanged column.
     All(ArrayRef),
+    /// The array of `Distinct` or `All`.
+    Compressed(Box<CompressedArray>),
+}
+
+/// [`ArrayData`] with compressed buffers.
+#[derive(Debug)]
+struct CompressedArray {
+    data_type: DataType,
+    offset: usize,
+    rows: usize,
+    nulls: Option<NullBuffer>,
+    /// Each with its original size.
+    buffers: Vec<(Box<[u8]>, usize)>,
+    children: Vec<CompressedArray>,
 }
 
 impl PackedBatch {
@@ -47,6 +68,20 @@ impl PackedBatch {
             columns: columns.collect::<Result<_>>()?,
             rows: batch.num_rows(),
         })
+    }
+
+    /// Compresses the large columns. Errors: `Internal`.
+    pub fn compress(&mut self) -> Result<()> {
+        let mut compressor = Compressor::new(COMPRESSION_LEVEL).map_err(codec_error)?;
+        for column in &mut self.columns {
+            if let PackedColumn::Distinct(array) | PackedColumn::All(array) = &*column
+                && array.get_buffer_memory_size() >= COMPRESSED_BYTES_MIN
+            {
+                let compressed = CompressedArray::of(&array.to_data(), &mut compressor)?;
+                *column = PackedColumn::Compressed(Box::new(compressed));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the original batch. `common` must be the same as when it was packed. Errors:
@@ -69,6 +104,7 @@ impl PackedBatch {
     pub fn memory_bytes(&self) -> usize {
         let column = |column: &PackedColumn| match column {
             PackedColumn::Common => 0,
+            PackedColumn::Compressed(array) => array.memory_bytes(),
             PackedColumn::One(array) | PackedColumn::Distinct(array) | PackedColumn::All(array) => {
                 array.get_array_memory_size()
             }
@@ -104,8 +140,59 @@ impl PackedColumn {
             Self::One(array) => take(array, &UInt32Array::from(vec![0; rows]), None)?,
             Self::Distinct(array) => cast(array, common.data_type())?,
             Self::All(array) => array.clone(),
+            Self::Compressed(array) => {
+                thread_local! {
+                    // A new context costs more than decompressing a small column.
+                    static CONTEXT: RefCell<Decompressor<'static>> = RefCell::default();
+                }
+                let data = CONTEXT.with_borrow_mut(|it| array.decompress(it))?;
+                cast(&make_array(data), common.data_type())?
+            }
         })
     }
+}
+
+impl CompressedArray {
+    fn of(data: &ArrayData, compressor: &mut Compressor<'_>) -> Result<Self> {
+        let mut buffers: Vec<(Box<[u8]>, usize)> = Vec::with_capacity(data.buffers().len());
+        for buffer in data.buffers() {
+            let bytes = compressor.compress(buffer.as_slice()).map_err(codec_error)?;
+            buffers.push((bytes.as_slice().into(), buffer.len()));
+        }
+        let children = data.child_data().iter().map(|it| Self::of(it, compressor));
+        Ok(Self {
+            data_type: data.data_type().clone(),
+            offset: data.offset(),
+            rows: data.len(),
+            nulls: data.nulls().cloned(),
+            buffers,
+            children: children.collect::<Result<_>>()?,
+        })
+    }
+
+    fn decompress(&self, decompressor: &mut Decompressor<'_>) -> Result<ArrayData> {
+        let mut data = ArrayData::builder(self.data_type.clone()).nulls(self.nulls.clone());
+        for (bytes, size) in &self.buffers {
+            let mut buffer = MutableBuffer::from_len_zeroed(*size);
+            decompressor.decompress_to_buffer(bytes, buffer.as_slice_mut()).map_err(codec_error)?;
+            data = data.add_buffer(buffer.into());
+        }
+        for child in &self.children {
+            data = data.add_child_data(child.decompress(decompressor)?);
+        }
+        Ok(data.offset(self.offset).len(self.rows).build()?)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.nulls.as_ref().map_or(0, |it| it.buffer().capacity())
+            + self.buffers.iter().map(|it| size_of_val(it) + it.0.len()).sum::<usize>()
+            + self.children.iter().map(Self::memory_bytes).sum::<usize>()
+    }
+}
+
+fn codec_error(error: std::io::Error) -> Error {
+    Error::internal("compressing or decompressing cached series").with_source(error)
 }
 
 /// Shrinks the buffers of an array to its length.
@@ -160,6 +247,18 @@ mod tests {
                 assert_eq!(PackedBatch::of(&batch, common).unwrap().unpack(common).unwrap(), batch);
             }
         }
+    }
+
+    #[test]
+    fn a_compressed_batch_is_smaller_and_comes_back_as_it_was() {
+        let numbers: Vec<u32> = (0..5_000).map(|row| row % 7).collect();
+        let labels: Vec<&str> = numbers.iter().map(|&it| &"service"[it as usize..]).collect();
+        let batch = batch(&labels, &numbers, &vec![2.5; numbers.len()]);
+        let mut packed = PackedBatch::of(&batch, &nothing(0)).unwrap();
+        let before = packed.memory_bytes();
+        packed.compress().unwrap();
+        assert!(packed.memory_bytes() < before / 10);
+        assert_eq!(packed.unpack(&nothing(0)).unwrap(), batch);
     }
 
     #[test]

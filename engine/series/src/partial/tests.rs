@@ -224,7 +224,7 @@ fn batches_of_other_cells_are_refused() {
 fn a_merge_learns_from_its_batches_that_series_take_turns() {
     for kind in [CellKind::Counts, CellKind::Numbers] {
         let mut all = filled(kind);
-        all.exemplars_mut().take_turns_later(1);
+        all.exemplars_mut().take_turns(1);
         let mut merged = Partial::new(kind, 3, Reservation::default());
         merged.merge_batch(&all.to_batch().unwrap()).unwrap();
         let merged = merged.take();
