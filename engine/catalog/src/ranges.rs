@@ -102,6 +102,11 @@ impl Ranges {
         left.into_iter().collect()
     }
 
+    /// Returns the numbers that `other` has too.
+    pub fn common(&self, other: &Self) -> Self {
+        self.without(&self.without(other))
+    }
+
     /// Returns a superset with at most `most` ranges, by closing the smallest gaps.
     pub fn coarsened(self, most: usize) -> Self {
         let most = most.max(1);

@@ -39,8 +39,9 @@ use skein_base::{
 use skein_eval::{ColumnNeeds, spansets::SpansetPipeline};
 use skein_series::{
     batch,
+    cache::PartialCache,
     detail::{Detail, takes_weights},
-    observe::Observer,
+    observe::{Observer, Reuse},
 };
 use skein_source::{
     SourceRef,
@@ -132,6 +133,17 @@ impl MetricsWork {
     fn observer(&self, memory: Reservation) -> Observer {
         let (pipeline, function) = (self.pipeline.pipeline(), self.function.clone());
         Observer::new(pipeline, function, self.intervals, &self.detail, memory)
+    }
+
+    /// Says how other queries can reuse the series of this query's `observer`. None if they cannot.
+    fn reuse(&self, observer: &Observer) -> Option<Reuse> {
+        let Reuse { shape, by_window } = observer.reuse()?;
+        Some(Reuse { shape: format!("{} | {shape}", self.pipeline).into(), by_window })
+    }
+
+    fn cache(&self) -> Option<&PartialCache> {
+        let cache = self.sources.resolver().result_cache()?.downcast_ref::<PartialCache>();
+        cache.filter(|it| it.is_enabled())
     }
 }
 

@@ -5,6 +5,8 @@
 //! plan: it may depend on the query and on the [`IndexedPart`], but not on the number of the shard.
 
 mod discarded;
+mod reads;
+mod series;
 mod span_pages;
 
 use std::{
@@ -16,18 +18,18 @@ use std::{
 };
 
 use futures::{
-    FutureExt, StreamExt, TryStreamExt,
+    FutureExt,
     future::{try_join, try_join_all},
-    stream::{self, BoxStream},
+    stream::BoxStream,
 };
 use skein_base::{
-    error::{Error, Result},
+    error::Result,
     memory::Reservation,
     stop,
     time::{Window, intervals::Intervals},
 };
 use skein_catalog::{manifest::IndexSegment, ranges::Ranges, segment::IndexedBlock};
-use skein_series::{observe::Observer, sample::Sample};
+use skein_series::sample::Sample;
 use skein_source::{
     indexed::{ChosenBlock, IndexedPart, Required, seconds_of},
     set::SourceSet,
@@ -40,13 +42,10 @@ use skein_summary::{
     },
 };
 
-pub(crate) use self::discarded::DiscardedScan;
 use self::span_pages::SpanPages;
+pub(crate) use self::{discarded::DiscardedScan, series::TableSeries};
 use super::{rollup_scan::rollup_rows, scan::Partition};
 
-/// The chunks that a partition fetches at the same time, and the most memory of these.
-const CHUNKS_AT_ONCE: usize = 16;
-const FETCHED_BYTES_MAX: usize = 32 << 20;
 /// Tables with so few rows are read even if they spare no row group.
 const CHEAP_ROWS: u64 = 10_000;
 /// An estimate of how many spans one row of the section `rollup` stands for.
@@ -309,24 +308,6 @@ impl TableScan {
         member.groups.get(group)?.1.meets(&own.cover.seconds).then_some(&own.cover.seconds)
     }
 
-    /// Adds the chunks of `partition` in the shard `part` to `observer`. Cost: up to three requests
-    /// per chunk. Errors: those of index segments, `Exhausted`.
-    pub(super) async fn read(
-        &self,
-        sources: &SourceSet,
-        part: &IndexedPart,
-        query: &TableQuery,
-        partition: &Partition,
-        observer: &mut Observer,
-    ) -> Result<()> {
-        let mut chunks = self.fetch(sources, part, query.parts(), partition)?;
-        while let Some(fetched) = chunks.try_next().await? {
-            stop::check()?;
-            query.observe(&fetched.cover, &fetched.chunk, observer)?;
-        }
-        Ok(())
-    }
-
     /// Returns the chunks of `partition` in the shard `part`. Cost: one request per part of a chunk.
     /// Errors: those of index segments, `Exhausted`.
     pub fn fetch(
@@ -336,38 +317,7 @@ impl TableScan {
         parts: ChunkParts,
         partition: &Partition,
     ) -> Result<BoxStream<'static, Result<FetchedChunk>>> {
-        let mut all: Vec<(usize, usize)> = Vec::new();
-        for (at, own) in self.segments.iter().enumerate() {
-            all.extend((0..own.cover.chunks.len()).map(|chunk| (at, chunk)));
-        }
-        let (number, count) = (part.shard.0 as usize, part.shard.1.max(1) as usize);
-        let of_shard: Vec<(usize, usize)> = all.into_iter().skip(number).step_by(count).collect();
-        let (mut fetches, mut largest) = (Vec::new(), 1_usize);
-        for (at, chunk) in partition.own(of_shard) {
-            let own = &self.segments[at];
-            let (segment, cover) = (own.segment.clone(), own.cover.clone());
-            let (segments, tenant) = (sources.segments()?.clone(), sources.tenant().clone());
-            let (place, partition) = (cover.chunks[chunk].clone(), partition.clone());
-            largest = largest.max(parts.memory_bytes(&place));
-            let fetch = async move {
-                let held = Reservation::new(HELD, partition.pool());
-                held.grow(parts.memory_bytes(&place))?;
-                let reader =
-                    TableReader { segments: &segments, tenant: &tenant, segment: &segment };
-                let chunk = reader.chunk(place.clone(), parts).await?;
-                for bytes in parts.stored_bytes(&place) {
-                    partition.metrics.read(bytes);
-                }
-                Ok::<_, Error>(FetchedChunk { cover, chunk, held })
-            };
-            fetches.push(fetch.boxed());
-        }
-        for page in partition.own(self.pages.pages.iter().skip(number).step_by(count).collect()) {
-            largest = largest.max(page.memory_bytes());
-            fetches.push(page.fetch(sources, partition)?);
-        }
-        let at_once = (FETCHED_BYTES_MAX / largest).clamp(1, CHUNKS_AT_ONCE);
-        Ok(stream::iter(fetches).buffered(at_once).boxed())
+        reads::fetch_all(&partition.own(self.reads_of(part, 1)), sources, parts, partition)
     }
 }
 

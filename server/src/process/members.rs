@@ -43,7 +43,7 @@ use super::{
 /// Identifies in gossip both the format of rollup tables and the rules for using them. Each query shard
 /// chooses between tables and a scan by itself, so shards with different rules would count spans twice
 /// or not at all. Raise the offset whenever these rules change.
-const ROLLUP_REVISION: u32 = Tables::VERSION + 3;
+const ROLLUP_REVISION: u32 = Tables::VERSION + 4;
 
 /// Ten times the gossip keeps half a core busy in an unoptimised cluster of seven processes.
 const GOSSIP_SPEEDUP_MAX: u32 = 2;

@@ -2,6 +2,7 @@
 
 mod compared;
 mod deleted;
+mod refreshed;
 
 use std::{collections::BTreeMap, net::TcpListener, sync::Arc};
 

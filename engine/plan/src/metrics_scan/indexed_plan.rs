@@ -33,7 +33,7 @@ use crate::{
     rollup_scan::RollupScan,
     sampled_blocks::stride_of,
     scan::{Partition, ScanWork},
-    table_scan::{Alternative, DiscardedScan, TableScan, resource_keys_in},
+    table_scan::{Alternative, DiscardedScan, TableScan, TableSeries, resource_keys_in},
 };
 
 /// The facts about indexed blocks that one partition finds out for all.
@@ -252,15 +252,17 @@ impl MetricsWork {
         let (watch, window) = (Stopwatch::start(), self.intervals.window());
         let mut observer = self.observer(Reservation::new(HELD, partition.pool()));
         let tables = self.plan_tables().await?;
+        let cache = self.cache().zip(self.reuse(&observer).map(|it| it.shape));
+        let series = TableSeries { sources: &self.sources, part, partition: &partition, cache };
         if let (Some(tables), Some(Ok(query))) = (tables, self.indexed.table_query.get()) {
-            tables.read(&self.sources, part, query, &partition, &mut observer).await?;
+            series.read(tables, query, &mut observer).boxed().await?;
         } else if let Some(query) = self.rollup() {
             let plan = || RollupScan::plan(&self.sources, part, query, window, &partition);
             let rollups = self.indexed.rollups.get_or_try_init(plan).await?;
             rollups.read(&self.sources, query, &partition, &mut observer).await?;
         }
         if let Some(DiscardedScan { tables, query, .. }) = self.plan_discarded().await? {
-            tables.read(&self.sources, part, query, &partition, &mut observer).await?;
+            series.read(tables, query, &mut observer).boxed().await?;
         }
         if observer.is_empty() {
             return Ok(None);

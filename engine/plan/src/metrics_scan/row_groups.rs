@@ -63,10 +63,7 @@ pub(super) struct Scan {
 
 impl Scan {
     pub(super) fn new(work: Arc<MetricsWork>, partition: Partition, observer: &Observer) -> Self {
-        let reuse = observer.reuse().map(|Reuse { shape, by_window }| Reuse {
-            shape: format!("{} | {shape}", work.pipeline).into(),
-            by_window,
-        });
+        let reuse = work.reuse(observer);
         let hints = matches!(work.function, MetricsFunction::Compare { .. })
             .then(|| work.indexed.hints.lock().entry(partition.place().0).or_default().clone());
         Self { work, reuse, hints, partition, has_matched: false.into() }
@@ -170,9 +167,9 @@ impl Scan {
     /// cached: the cache is off, all rows are excluded, the series may still change, as those of
     /// live spans do, only some minutes count, or other queries cannot reuse them.
     fn cache_slot(&self, unit: ScanUnit, source: &SourceRef) -> Option<(&PartialCache, Slot)> {
-        let cache = self.work.sources.resolver().result_cache()?.downcast_ref::<PartialCache>()?;
+        let cache = self.work.cache()?;
         let Reuse { shape, by_window } = self.reuse.as_ref()?;
-        if self.rolled_up(unit).is_some() || self.work.covered_in(unit).is_some() {
+        if self.rolled_up(unit).is_some() {
             return None;
         }
         let origin = match *self.work.sources.kind(unit.source) {
@@ -191,15 +188,15 @@ impl Scan {
             return None;
         }
         let mut shape = shape.clone();
-        if let Some(exact) = self.work.unweighted_in(unit) {
-            let starts = Ranges::from_iter([Ranges::seconds(
-                rows.trace_start_min.saturating_sub(1),
-                rows.trace_end_max,
-            )]);
-            if !starts.without(exact).is_empty() {
-                return None;
+        let starts = Ranges::seconds(rows.trace_start_min.saturating_sub(1), rows.trace_end_max);
+        let (covered, unweighted) = (self.work.covered_in(unit), self.work.unweighted_in(unit));
+        for (name, seconds) in [("covered", covered), ("unweighted", unweighted)] {
+            if let Some(seconds) = seconds {
+                // The seconds outside the row group change whenever the time range moves.
+                let mut hasher = DefaultHasher::new();
+                Ranges::from_iter([starts.clone()]).common(seconds).hash(&mut hasher);
+                shape = format!("{shape} | {name} {}", hasher.finish()).into();
             }
-            shape = format!("{shape} | unweighted").into();
         }
         if matches!(self.work.sources.trees, Trees::Only) {
             shape = format!("{shape} | trees").into();

@@ -2,7 +2,8 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::Arc,
+    hash::{Hash, Hasher},
+    sync::{Arc, OnceLock},
 };
 
 use futures::{
@@ -37,6 +38,8 @@ const ROW_BYTES: usize = 48;
 const KEYED_ROW_BYTES: usize = 256;
 /// All pages of a query are cached if the cache has this much room per row. A row takes 1 to 10 bytes.
 const CACHE_BYTES_PER_ROW: u64 = 16;
+/// The pages that share an entry in the series cache. With fewer, labels and exemplars would fill it.
+const RUN_PAGES: usize = 8;
 
 /// The pages of a query.
 #[derive(Debug, Default)]
@@ -59,10 +62,19 @@ pub(super) struct SpanPages {
 
 #[derive(Debug, Clone)]
 pub(super) struct PageRead {
+    batch: Arc<BatchRead>,
+    page: ChosenPage,
+}
+
+/// The state that the pages of a batch share.
+#[derive(Debug)]
+struct BatchRead {
     segment: Arc<IndexSegment>,
     query: Arc<SpanQuery>,
-    page: ChosenPage,
-    wanted: Arc<WantedRows>,
+    wanted: WantedRows,
+    head_crc: u32,
+    /// The result of [`WantedRows::digest`], which only the series cache needs.
+    digest: OnceLock<(u64, Ranges)>,
 }
 
 /// The blocks of a segment that aggregated tables leave to a scan.
@@ -99,11 +111,17 @@ impl SpanPages {
         let at_once = if may_prune { SEGMENTS_AT_ONCE } else { plans.len().max(1) };
         let plans: Vec<Self> = stream::iter(plans).buffered(at_once).try_collect().await?;
         let mut all = plans.into_iter().fold(Self::default(), Self::plus);
-        // Unlike row groups, pages have no cached series from which a panel could be refreshed.
+        // SQL has no cached series, and the panels of a dashboard share columns.
         if all.rows() <= planning.sources.segments()?.cache_bytes() / CACHE_BYTES_PER_ROW {
             all.pages.iter_mut().for_each(|it| it.page.is_cached = true);
         }
         Ok(all)
+    }
+
+    /// Returns runs of pages of one batch, each with a number that does not depend on the time range.
+    pub(super) fn runs(&self) -> impl Iterator<Item = (u64, &[PageRead])> {
+        let batches = self.pages.chunk_by(|a, b| Arc::ptr_eq(&a.batch, &b.batch));
+        batches.flat_map(|own| (u64::from(own[0].batch.head_crc)..).zip(own.chunks(RUN_PAGES)))
     }
 
     /// Returns the rows of the services that may match.
@@ -286,13 +304,14 @@ impl Remainder<'_> {
             Ok(pages) if self.query.cost_of(&pages) <= own.spared_spans.max(CHEAP_ROWS) => pages,
             other => return Ok(SpanPages { obstacle: other.err(), ..SpanPages::default() }),
         };
-        let wanted = Arc::new(wanted);
-        let read = |page| PageRead {
+        let batch = Arc::new(BatchRead {
             segment: self.segment.clone(),
             query: self.query.clone(),
-            page,
-            wanted: wanted.clone(),
-        };
+            wanted,
+            head_crc: batch.head.crc,
+            digest: OnceLock::new(),
+        });
+        let read = |page| PageRead { batch: batch.clone(), page };
         Ok(SpanPages {
             cost: self.query.cost_of(&pages),
             pages: pages.into_iter().map(read).collect(),
@@ -302,8 +321,27 @@ impl Remainder<'_> {
 }
 
 impl PageRead {
+    pub(super) fn segment(&self) -> &IndexSegment {
+        &self.batch.segment
+    }
+
+    fn digest(&self) -> &(u64, Ranges) {
+        self.batch.digest.get_or_init(|| self.batch.wanted.digest())
+    }
+
+    /// Hashes the place of the page, and its rows that count.
+    pub(super) fn hash_rows(&self, hasher: &mut impl Hasher) {
+        (self.page.offsets(), self.digest().0).hash(hasher);
+    }
+
+    /// Returns the slots in which the pages of its batch may have rows that count, in seconds.
+    pub(super) fn seconds(&self) -> Ranges {
+        self.batch.query.whole_slots(&self.digest().1)
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
-        let row_bytes = if self.query.has_key_per_row() { KEYED_ROW_BYTES } else { ROW_BYTES };
+        let row_bytes =
+            if self.batch.query.has_key_per_row() { KEYED_ROW_BYTES } else { ROW_BYTES };
         PAGE_BYTES + row_bytes * self.page.rows as usize
     }
 
@@ -319,9 +357,9 @@ impl PageRead {
             let held = Reservation::new(HELD, partition.pool());
             held.grow(own.memory_bytes())?;
             let reader =
-                TableReader { segments: &segments, tenant: &tenant, segment: &own.segment };
+                TableReader { segments: &segments, tenant: &tenant, segment: own.segment() };
             let (chunk, requests) =
-                reader.read_page(&own.page, &own.query, &own.wanted).boxed().await?;
+                reader.read_page(&own.page, &own.batch.query, &own.batch.wanted).boxed().await?;
             requests.into_iter().for_each(|bytes| partition.metrics.read(bytes));
             partition.metrics.table_spans(own.page.rows);
             held.settle(chunk.projected_bytes())?;

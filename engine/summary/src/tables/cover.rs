@@ -148,6 +148,11 @@ impl Cover {
         Ok(Self { chunks, ..cover })
     }
 
+    /// Returns the seconds that are read from one of its chunks. They consist of whole slots.
+    pub fn seconds_in(&self, chunk: &TableChunk) -> Ranges {
+        ranges_of(chunk.seconds.clone()).common(&self.by_table[chunk.table])
+    }
+
     /// Estimates the work for its chunks, as a number of scanned spans. Most of it is decoding keys.
     pub fn cost(&self) -> u64 {
         const BYTES_PER_SPAN: u64 = 4;

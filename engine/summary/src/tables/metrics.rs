@@ -146,7 +146,7 @@ impl TableQuery {
     }
 
     /// Adds the matching rows of one of the chunks of `cover` to `observer`, which must be for the
-    /// same query. Errors: `Data`, `Exhausted`.
+    /// same query, in intervals that contain these rows. Errors: `Data`, `Exhausted`.
     pub fn observe(
         &self,
         cover: &Cover,
@@ -154,7 +154,8 @@ impl TableQuery {
         observer: &mut Observer,
     ) -> Result<()> {
         let (table, seconds) = (chunk.place.table, &chunk.place.seconds);
-        let (slot_seconds, mut finder) = (TABLES[table].slot_seconds, self.intervals.finder());
+        let intervals = observer.intervals();
+        let (slot_seconds, mut finder) = (TABLES[table].slot_seconds, intervals.finder());
         let of_slot = |second: u64| {
             let is_covered = cover.by_table[table].contains(second);
             if is_covered { finder.find(second * SECOND_NANOS + 1) } else { None }
@@ -164,7 +165,7 @@ impl TableQuery {
         let interval_of = |second: u64| -> Option<u32> {
             // Rows from the span table have no range of slots.
             if slots.is_empty() {
-                return self.intervals.finder().find(second * SECOND_NANOS + 1);
+                return intervals.finder().find(second * SECOND_NANOS + 1);
             }
             *slots.get((second.checked_sub(seconds.start)? / slot_seconds) as usize)?
         };

@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::try_join_all;
 use skein_base::error::{Error, Result};
-use skein_catalog::segment::Section;
+use skein_catalog::{ranges::Ranges, segment::Section};
 use skein_spans::value::Value;
 use skein_traceql::{CompareOp, FieldExpr, FieldRef, Intrinsic};
 
@@ -30,6 +30,7 @@ use crate::{
         decompressed,
         layout::{DURATION, NAME, SERVICE, SPAN, STATUS_MESSAGE},
         precision::Precision,
+        rounded_out,
     },
 };
 
@@ -86,6 +87,13 @@ pub(super) enum Substitute {
     Plain,
 }
 
+impl ChosenPage {
+    /// Returns the offsets of its batch and its header, which identify it in its index segment.
+    pub fn offsets(&self) -> (u64, u64) {
+        (self.batch.0, self.header.offset)
+    }
+}
+
 impl ChosenService {
     pub(super) fn substitute_for(&self, column: &str) -> Option<Substitute> {
         self.substitutes.iter().find(|it| it.0 == column).map(|it| it.1)
@@ -105,6 +113,11 @@ impl SpanQuery {
     pub fn cost_of(&self, pages: &[ChosenPage]) -> u64 {
         let rows: u64 = pages.iter().map(|page| page.rows).sum();
         rows * if self.has_key_per_row() { DURATION_ROW_COST } else { 1 } / 2
+    }
+
+    /// Extends `seconds` to the slots in which spans are added up.
+    pub fn whole_slots(&self, seconds: &Ranges) -> Ranges {
+        rounded_out(seconds, self.slot_seconds)
     }
 
     /// Returns true if the exact duration is a dimension, so that no spans are added up.

@@ -1,7 +1,11 @@
 //! The rows of a batch that a query counts. Deletion vectors are applied when a page is read, so a plan
 //! does not grow with the late spans of its time range.
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
+    sync::Arc,
+};
 
 use skein_catalog::ranges::Ranges;
 
@@ -20,6 +24,8 @@ struct Run {
     rows: Range<u64>,
     hidden: Ranges,
     seconds: Arc<Ranges>,
+    /// A superset of the seconds in which their spans start, wanted or not.
+    starts: Ranges,
 }
 
 impl Run {
@@ -39,7 +45,8 @@ impl WantedRows {
                 if (last.serial, last.rows.end, last.end_position())
                     == (serial, rows.start, first_position) =>
             {
-                last.rows.end = rows.end
+                last.rows.end = rows.end;
+                last.starts = last.starts.with(&group.seconds);
             }
             _ => self.0.push(Run {
                 serial,
@@ -47,8 +54,23 @@ impl WantedRows {
                 rows,
                 hidden: hidden.clone(),
                 seconds: seconds.clone(),
+                starts: group.seconds.clone(),
             }),
         }
+    }
+
+    /// Returns a digest of the wanted rows, and a superset of the seconds in which they start. Neither
+    /// changes if a time range moves without cutting the batch, or if rows of other batches are hidden.
+    pub fn digest(&self) -> (u64, Ranges) {
+        let (mut hasher, mut all) = (DefaultHasher::new(), Ranges::default());
+        for run in &self.0 {
+            let (seconds, hidden) = (run.starts.common(&run.seconds), run.hidden.ranges());
+            let hidden = &hidden[hidden.partition_point(|it| it.end <= run.rows.start)..];
+            let hidden = &hidden[..hidden.partition_point(|it| it.start < run.rows.end)];
+            (run.first_position, &run.rows, hidden, &seconds).hash(&mut hasher);
+            all = all.with(&seconds);
+        }
+        (hasher.finish(), all)
     }
 
     /// If all `batch_rows` are wanted in the same seconds, returns these. Then no positions are needed.
