@@ -319,6 +319,34 @@ fn a_patch_that_is_too_small_to_aggregate_has_a_span_table() {
 }
 
 #[test]
+fn a_segment_merge_aggregates_full_patches_of_any_size() {
+    wait(async {
+        let habits = Habits {
+            limits: |it| {
+                it.patch_spans = 60;
+                it.tables = TableLimits {
+                    block_spans_min: 20,
+                    span_table_fraction: 0.0,
+                    ..TableLimits::ALWAYS
+                };
+            },
+            ..HABITS
+        };
+        let store = Arc::new(InMemory::new());
+        let indexer = Indexer::new(store.clone(), habits);
+        for (traces, id) in [(1..301, 1), (101..161, 2)] {
+            indexer.clock.advance(2 * HOUR);
+            write(&indexer, traces, id).await;
+            indexer.run_indexing(&tenant()).await;
+        }
+        let (expected, row_groups) = ask(&engine(&store).await, BY_POD, 60).await;
+        assert!(row_groups > 0);
+        indexer.pass(2 * DAY).await;
+        assert_eq!(ask(&engine(&store).await, BY_POD, 60).await, (expected, 0));
+    });
+}
+
+#[test]
 fn a_trace_that_never_ends_leaves_the_aggregated_tables_in_use() {
     wait(async {
         let habits = Habits {

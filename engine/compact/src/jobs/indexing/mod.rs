@@ -53,6 +53,7 @@ use self::{
     split::{Found, Search},
     survey::{Correction, Member},
 };
+pub(super) use self::{patches::LONG_TRACE_SECONDS, small::is_small};
 use super::{
     HIDES_MAX, Job, JobLimits, JobRunner, Outcome, SEGMENT_TIMES_MAX, Work,
     deletions::Deletions,

@@ -32,7 +32,7 @@ use crate::{
 const READS_AT_ONCE: usize = 4;
 
 /// A trace whose pieces start further apart will probably grow, and be copied again.
-const LONG_TRACE_SECONDS: u64 = 900;
+pub(in crate::jobs) const LONG_TRACE_SECONDS: u64 = 900;
 
 /// The rollup that counts the rows of a block of the new segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

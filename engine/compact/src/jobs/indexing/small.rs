@@ -188,7 +188,8 @@ fn is_full_flush(meta: &BlockMeta) -> bool {
         && (meta.total_spans >= FULL_FLUSH_SPANS || meta.data_bytes >= FULL_FLUSH_BYTES)
 }
 
-fn is_small(spans: u64, patch_bytes: u64, limits: &JobLimits) -> bool {
+/// Returns true if a block is merged because of its size.
+pub(in crate::jobs) fn is_small(spans: u64, patch_bytes: u64, limits: &JobLimits) -> bool {
     spans < SMALL_SPANS_BELOW
         && spans <= limits.patch_spans / 2
         && patch_bytes <= limits.patch_bytes() / 2

@@ -119,8 +119,10 @@ pub(super) async fn run(
     let in_rollup = if counts.rollup.is_some() { folded } else { Ranges::default() };
     let reads = runner.block_reads();
     let names = segment_merge.write_names(&cleaning, &reads, &mut out).await?;
+    let now_unix_nano = runner.clock.now_unix_nano();
     let mut tables =
-        Box::pin(tables::write(&segment_merge, runner.limits, &reads, &mut out)).await?;
+        Box::pin(tables::write(&segment_merge, runner.limits, now_unix_nano, &reads, &mut out))
+            .await?;
     Box::pin(calls::write(&segment_merge, runner.limits.tables, &reads, &mut tables, &mut out))
         .await?;
     Box::pin(spans::write(&segment_merge, runner.limits, &reads, &mut tables, &mut out)).await?;

@@ -19,6 +19,7 @@ use skein_summary::tables::{
 use super::SegmentMerge;
 use crate::jobs::{
     JobLimits, computed,
+    indexing::{LONG_TRACE_SECONDS, is_small},
     loading::load_for_tables,
     reading::{BlockReads, GroupRows, bits_of, rows_in_group},
 };
@@ -62,12 +63,13 @@ struct Plan {
 pub(super) async fn write(
     merge: &SegmentMerge<'_>,
     limits: JobLimits,
+    now_unix_nano: u64,
     reads: &Arc<BlockReads>,
     out: &mut SegmentWriter,
 ) -> Result<Tables> {
     let (mut plan, custom) = (Plan::default(), merge.manifest.rollup_attributes.as_slice());
     for input in 0..merge.inputs.len() {
-        plan.add_input(merge, input, limits).await?;
+        plan.add_input(merge, input, limits, now_unix_nano).await?;
     }
     let Plan { members, spans, recounts, mut reused, directories, is_partial, .. } = plan;
     if members.is_empty() {
@@ -117,9 +119,14 @@ impl Plan {
         merge: &SegmentMerge<'_>,
         input: usize,
         limits: JobLimits,
+        now_unix_nano: u64,
     ) -> Result<()> {
         let (segment, list) = &merge.inputs[input];
-        let is_admitted = |block: &IndexedBlock| limits.tables.admit(&block.meta, block.is_patch);
+        let is_admitted = |block: &IndexedBlock| {
+            limits
+                .tables
+                .admit(&block.meta, block.is_patch && !is_lasting(block, &limits, now_unix_nano))
+        };
         if segment.totals.blocks == 0 || !list.blocks.iter().any(|block| is_admitted(block)) {
             return Ok(());
         }
@@ -168,6 +175,15 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+/// Returns true if the rows of a patch are as likely to stay as those of any other block. With little
+/// memory, even a full patch is too small for an indexing job to count it.
+fn is_lasting(patch: &IndexedBlock, limits: &JobLimits, now_unix_nano: u64) -> bool {
+    let (meta, long_nanos) = (&patch.meta, LONG_TRACE_SECONDS * 1_000_000_000);
+    !is_small(meta.total_spans, crate::memory::of_block(meta), limits)
+        && patch.longest_trace_nanos <= long_nanos
+        && now_unix_nano.saturating_sub(meta.created_unix_nano) >= long_nanos
 }
 
 async fn count_blocks(
