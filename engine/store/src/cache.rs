@@ -465,12 +465,14 @@ impl Files {
         // Other processes hold the lock only for the time of one write.
         file.lock()?;
         let known = self.known(name);
-        let mut pieces = known.pieces.lock();
+        // Work on a copy: this thread has a low priority, and readers must not wait for its write.
+        let mut pieces = known.pieces.lock().clone();
         pieces.update(&file)?;
         if file.metadata()?.len() + bytes.len() as u64 > self.bytes_max / OBJECT_DIVISOR {
             return Ok(());
         }
         let added = pieces.append(&file, start, bytes, object_bytes)?;
+        std::mem::swap(&mut *known.pieces.lock(), &mut pieces);
         known.used_unix_nano.store(SystemClock.now_unix_nano(), Ordering::Relaxed);
         self.written_since_look.fetch_add(added, Ordering::Relaxed);
         let total = self.bytes.fetch_add(added, Ordering::Relaxed) + added;

@@ -37,7 +37,7 @@ struct Piece {
 }
 
 /// The pieces of a file that a process knows.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Pieces {
     /// The pieces by their start in the object. They never overlap.
     by_start: BTreeMap<u64, Piece>,
