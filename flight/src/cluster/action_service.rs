@@ -29,7 +29,7 @@ use crate::{
             OUTLINE, STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
         },
         push_service::PushService,
-        threads::QueryThreads,
+        threads::{QueryThreads, RULE_HEADER},
     },
     metrics::WorkerMetrics,
 };
@@ -55,7 +55,11 @@ impl ActionService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    async fn answer(&self, Action { r#type: action, body }: Action) -> StatusResult<Pieces> {
+    async fn answer(&self, request: Request<Action>) -> StatusResult<Pieces> {
+        // Other questions are short, and must not get the older view of live spans that rules share.
+        let is_of_rule =
+            request.get_ref().r#type == ANALYSIS && request.metadata().contains_key(RULE_HEADER);
+        let Action { r#type: action, body } = request.into_inner();
         let (name, answer) = if action == PUSH {
             // Stay on the threads of the port, so that a heavy query cannot delay the answer.
             let stored = self.pushes.store(body).await;
@@ -73,7 +77,7 @@ impl ActionService {
                 let unknown = || Status::unimplemented(format!("unknown action '{action}'"));
                 live.answer(&action, body).await.ok_or_else(unknown)
             };
-            self.threads.run(answering).await?
+            self.threads.run(is_of_rule, answering).await?
         };
         self.metrics.answered(name, answer.is_err());
         answer.map_err(|error| to_status(&error))
@@ -112,7 +116,7 @@ impl FlightService for ActionService {
         // An answer covers a log only if this process served it before and after the spans were
         // read.
         let before = self.pushes.logs(tenant.as_ref());
-        let pieces = self.answer(request.into_inner()).await?;
+        let pieces = self.answer(request).await?;
         let after = self.pushes.logs(tenant.as_ref());
         let covered: Vec<String> = before.into_iter().filter(|log| after.contains(log)).collect();
         let metrics = self.metrics.clone();

@@ -44,9 +44,9 @@ use skein_wire::{
     peers::{Peers, Workers, decode, peer_error, worker_url},
 };
 use tokio::time::timeout;
-use tonic::Streaming;
+use tonic::{Streaming, codegen::http::HeaderMap, metadata::MetadataMap};
 
-use super::holders::Holders;
+use super::{holders::Holders, threads::with_rule_header};
 use crate::cluster::messages::{
     ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, MESSAGE_BYTES_MAX, OUTLINE, TAG_NAMES,
     TAG_VALUES, TRACE, TRACES, add_names, block_id_from_bytes, block_ids_from_bytes,
@@ -114,7 +114,8 @@ impl LiveClient {
         let mut client = FlightServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let action = Action { r#type: action.into(), body };
+        let mut action = tonic::Request::new(Action { r#type: action.into(), body });
+        *action.metadata_mut() = MetadataMap::from_headers(with_rule_header(HeaderMap::new()));
         let answer = tokio::select! {
             answer = client.do_action(action) => answer.map_err(|it| peer_error(worker, &it))?,
             error = self.peers.loss_of(worker) => return Err(error),

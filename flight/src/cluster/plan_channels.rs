@@ -24,7 +24,7 @@ use skein_wire::peers::{Peers, Work, worker_name};
 use tonic::codegen::http::HeaderMap;
 use url::Url;
 
-use crate::cluster::peer_errors::from_peer;
+use crate::cluster::{peer_errors::from_peer, threads::with_rule_header};
 
 /// Gives datafusion-distributed the connections of these peers.
 #[derive(Debug, Clone)]
@@ -138,7 +138,7 @@ impl WorkerChannel for NamedChannel {
         metrics: ExecutionPlanMetricsSet,
         context: &Arc<TaskContext>,
     ) -> DataFusionResult<ControlChannel> {
-        let death = self.death();
+        let (death, headers) = (self.death(), with_rule_header(headers));
         let answers =
             self.inner.coordinator_channel(headers, set_plan_request, messages, metrics, context);
         let answers = Self::unless_dead(death, answers).await;
@@ -153,7 +153,7 @@ impl WorkerChannel for NamedChannel {
         metrics: ExecutionPlanMetricsSet,
         context: &Arc<TaskContext>,
     ) -> DataFusionResult<Vec<BoxStream<'static, DataFusionResult<RecordBatch>>>> {
-        let death = self.death();
+        let (death, headers) = (self.death(), with_rule_header(headers));
         let partitions = self.inner.execute_task(headers, request, metrics, context);
         let partitions = Self::unless_dead(death, partitions).await;
         let partitions = partitions.map_err(self.failed())?;

@@ -2,7 +2,7 @@
 //!
 //! The port of a worker also takes the spans that distributors send. A heavy query must not delay
 //! their acknowledgement. And a query may be nested so deeply that it needs the large stacks of the
-//! query threads.
+//! query threads. The plans and analyses of rules run on further threads, apart from dashboards.
 
 use std::{
     future::pending,
@@ -11,20 +11,43 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use skein_engine::memory::is_thread_of_rules;
 use tokio::{runtime::Handle, task::JoinSet};
-use tonic::{codegen::Service, server::NamedService};
+use tonic::{
+    codegen::{
+        Service,
+        http::{HeaderMap, HeaderValue, Request},
+    },
+    server::NamedService,
+};
+
+/// Marks the requests of rules. Older workers ignore it.
+pub(super) const RULE_HEADER: &str = "x-skein-rule";
+
+/// Adds [`RULE_HEADER`] if the caller works for a rule.
+pub(super) fn with_rule_header(mut headers: HeaderMap) -> HeaderMap {
+    if is_thread_of_rules() {
+        headers.insert(RULE_HEADER, HeaderValue::from_static("1"));
+    }
+    headers
+}
 
 /// The threads for queries. None means those of the caller.
 #[derive(Debug, Clone, Default)]
-pub struct QueryThreads(pub Option<Handle>);
+pub struct QueryThreads {
+    pub(super) queries: Option<Handle>,
+    pub(super) rules: Option<Handle>,
+}
 
 impl QueryThreads {
     /// Runs `work`. Dropping the future stops it.
     pub async fn run<T: Send + 'static>(
         &self,
+        is_of_rule: bool,
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        let Some(threads) = &self.0 else { return work.await };
+        let threads = if is_of_rule { &self.rules } else { &self.queries };
+        let Some(threads) = threads else { return work.await };
         let mut task = JoinSet::new();
         task.spawn_on(work, threads);
         match task.join_next().await {
@@ -50,9 +73,9 @@ impl<S: NamedService> NamedService for OnQueryThreads<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<R, S> Service<R> for OnQueryThreads<S>
+impl<B, S> Service<Request<B>> for OnQueryThreads<S>
 where
-    S: Service<R, Future: Send + 'static, Response: Send + 'static, Error: Send + 'static>,
+    S: Service<Request<B>, Future: Send + 'static, Response: Send + 'static, Error: Send + 'static>,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -62,8 +85,9 @@ where
         self.service.poll_ready(context)
     }
 
-    fn call(&mut self, request: R) -> Self::Future {
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let is_of_rule = request.headers().contains_key(RULE_HEADER);
         let (answer, threads) = (self.service.call(request), self.threads.clone());
-        Box::pin(async move { threads.run(answer).await })
+        Box::pin(async move { threads.run(is_of_rule, answer).await })
     }
 }

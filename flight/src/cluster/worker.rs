@@ -101,9 +101,9 @@ impl WorkerNode {
         Self { copies: Some(copies), ..self }
     }
 
-    /// Runs queries on these threads instead of those that serve the port.
-    pub fn with_query_threads(self, threads: Handle) -> Self {
-        Self { threads: QueryThreads(Some(threads)), ..self }
+    /// Runs queries and rules on these threads instead of those that serve the port.
+    pub fn with_query_threads(self, queries: Handle, rules: Handle) -> Self {
+        Self { threads: QueryThreads { queries: Some(queries), rules: Some(rules) }, ..self }
     }
 
     /// Returns the services of this worker, for a server that has more of them.
