@@ -19,6 +19,7 @@ use crate::{
     directory::RuleFiles,
     evaluation::{Evaluated, Evaluator, RuleState},
     memory::{RuleMemory, TenantMemory},
+    rule::Expression,
     ruler::Shared,
     samples,
     schedule::{self, Due},
@@ -367,7 +368,10 @@ async fn evaluate(
     time: u32,
 ) -> Result<Evaluated> {
     let rule = &before.rule;
-    let limit = Duration::from_secs(rule.interval.clamp(TIMEOUT_MIN, TIMEOUT_MAX).into());
+    // An analysis usually serves two evaluations, and costs most when it first finds an incident.
+    let intervals = if matches!(rule.expression, Expression::Changes(_)) { 2 } else { 1 };
+    let seconds = rule.interval.saturating_mul(intervals).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+    let limit = Duration::from_secs(seconds.into());
     let late = |_| {
         Error::unavailable(format!(
             "the query took more than {}: use a shorter window, a stricter filter or a longer interval",
