@@ -5,12 +5,14 @@
 //! | `shop` | the planted faults are found, however the spans are sent, stored and asked for |
 //! | `requests` | wrong parameters, tenants, limits, and the choice of the other traces |
 //! | `cost` | ten times the spans in a window cost hardly more |
+//! | `repeated` | a rule counts only the minutes that have changed, with the same result |
 //! | `downsampled` | downsampled times are left out, and the answer says so |
 //! | `recordings` | the share of recorded faults that are found; run by hand |
 
 mod cost;
 mod downsampled;
 mod recordings;
+mod repeated;
 mod requests;
 mod shop;
 

@@ -47,6 +47,7 @@ pub async fn changes(source: &dyn Source, window: Window, spans_max: usize) -> R
     let mut outcome = analyse(source, &sample, window, &mut history).await?;
     let needs_evidence =
         !outcome.incidents.is_empty() || outcome.harmless.iter().any(|it| !it.traces.is_empty());
+    source.note_outcome(needs_evidence);
     if sample.spans.lacks_attributes && needs_evidence {
         let full =
             sample.with_all_attributes(source, window, window.start_seconds, spans_max).await;

@@ -68,7 +68,7 @@ pub(crate) enum Purpose<'a> {
 
 impl Sample {
     /// Candidates that ended before the Unix second `since` get no reads of their own. If a large
-    /// window has no candidate, the sample may have only the attributes that detection needs.
+    /// window seems quiet, the sample may have only the attributes that detection needs.
     /// Earlier samples must have been dropped.
     pub(crate) async fn read(
         source: &dyn Source,
@@ -133,12 +133,9 @@ impl Sample {
             sample.slices = slices(&sample.times, sample.affordable(SLICES), sample.share);
             Selection::Slices(sample.slices.clone())
         };
-        let spans = if !needs_evidence && candidates.as_ref().is_some_and(Vec::is_empty) {
-            source.traces_with(&selection, spans_max, detection_keys()).await?
-        } else {
-            source.traces(&selection, spans_max).await?
-        };
-        sample.spans = spans.with_folded_names();
+        let is_quiet = !needs_evidence
+            && candidates.as_ref().is_some_and(|it| it.is_empty() || !source.expects_changes());
+        sample.spans = read_traces(source, &selection, spans_max, is_quiet).await?;
         if sample.spans.is_downsampled() {
             sample.share = sample.share.min(sample.spans.len().max(1) as f64 / (total + 1.0));
         }
@@ -196,8 +193,11 @@ impl Sample {
             }
             reads += 1;
             let purpose = candidate.slow_nanos.map(|_| at);
-            let spans = source.traces(&self.aim_at(candidate, traces), 2 * spans_each).await?;
-            self.add(&spans.with_folded_names(), known, purpose);
+            let selection = self.aim_at(candidate, traces);
+            let spans =
+                read_traces(source, &selection, 2 * spans_each, self.spans.lacks_attributes)
+                    .await?;
+            self.add(&spans, known, purpose);
         }
         Ok(())
     }
@@ -262,8 +262,10 @@ impl Sample {
             // A message may have been sent before the window.
             let (start, end) = (window.start_unix_nano(), window.end_unix_nano());
             let within = start.saturating_sub(end.saturating_sub(start))..end + 1;
-            let spans = source.traces(&Selection::Ids { ids, within }, spans_max).await?;
-            self.add(&spans.with_folded_names(), known, None);
+            let selection = Selection::Ids { ids, within };
+            let spans =
+                read_traces(source, &selection, spans_max, self.spans.lacks_attributes).await?;
+            self.add(&spans, known, None);
         }
         Ok(())
     }
@@ -276,6 +278,20 @@ impl Sample {
             }
         }
     }
+}
+
+async fn read_traces(
+    source: &dyn Source,
+    selection: &Selection,
+    spans_max: usize,
+    is_for_detection: bool,
+) -> Result<Spans> {
+    let spans = if is_for_detection {
+        source.traces_with(selection, spans_max, detection_keys()).await?
+    } else {
+        source.traces(selection, spans_max).await?
+    };
+    Ok(spans.with_folded_names())
 }
 
 /// Returns the attributes that findings depend on. Only their evidence compares the others.

@@ -29,6 +29,15 @@ pub trait Source: Send + Sync {
         self.traces(selection, spans_max).await
     }
 
+    /// Returns false if the window probably has no change to explain, even if its counts have candidates.
+    /// The attributes for evidence are then read on demand. This affects only the cost.
+    fn expects_changes(&self) -> bool {
+        true
+    }
+
+    /// Is called once it is known whether the window has a change to explain.
+    fn note_outcome(&self, _has_changes: bool) {}
+
     /// Is called when all traces that were read so far have been dropped.
     fn release_traces(&self) -> Result<()> {
         Ok(())

@@ -55,6 +55,8 @@ impl Stored {
 pub(super) struct Store {
     /// True if memory suffices only for a first read, of some attributes.
     pub(super) has_little_memory: bool,
+    /// True if it expects no change, and reads only the attributes that it is asked for.
+    pub(super) is_quiet: bool,
     pub(super) traces: Vec<(TraceId, Vec<Stored>)>,
     /// The spans that all reads have returned.
     pub(super) spans_read: AtomicUsize,
@@ -162,12 +164,27 @@ impl Source for Store {
         Ok(series.collect())
     }
 
+    fn expects_changes(&self) -> bool {
+        !self.is_quiet
+    }
+
     async fn traces_with(
         &self,
         selection: &Selection,
         spans_max: usize,
-        _: Vec<Key<'static>>,
+        keys: Vec<Key<'static>>,
     ) -> Result<Spans> {
+        if self.is_quiet {
+            let mut stripped = Self { traces: self.traces.clone(), ..Self::default() };
+            for span in stripped.traces.iter_mut().flat_map(|it| &mut it.1) {
+                span.attributes.retain(|it| {
+                    !matches!(it.0, Key::Span(_) | Key::Event(_)) || keys.contains(&it.0)
+                });
+            }
+            let mut spans = stripped.traces(selection, spans_max).await?;
+            spans.set_lacks_attributes();
+            return Ok(spans);
+        }
         let mut spans = self.traces(selection, spans_max).await?;
         if self.has_little_memory {
             spans.set_lacks_attributes();

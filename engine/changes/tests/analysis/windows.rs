@@ -102,6 +102,18 @@ fn an_incident_is_reported_without_memory_for_its_evidence() {
 }
 
 #[test]
+fn an_unexpected_incident_has_the_same_evidence() {
+    let mut store = store((0..12_000).map(|at| {
+        let zone = if at % 3 == 0 { "b" } else { "a" };
+        span("shop", f64::from(at) / 10.0, zone == "b" && at > 8000).with("zone", zone)
+    }));
+    let expected = store.changes(START..START + 1200, 4000);
+    assert!(expected.sampled && !expected.incidents[0].evidence.is_empty(), "{expected:?}");
+    store.is_quiet = true;
+    assert_eq!(store.changes(START..START + 1200, 4000), expected);
+}
+
+#[test]
 fn incidents_beyond_the_limit_are_counted() {
     let services = (0..25).map(|at| &*format!("service-{at}").leak());
     let spans = services

@@ -2,15 +2,17 @@
 //!
 //! Before its window, an analysis needs only a baseline. For a busy tenant, each step of it is counted
 //! once and then cached, so a rule does not read the same six hours in every evaluation. Spans that
-//! arrive later are missing from such a step. The window itself is always counted anew.
+//! arrive later are missing from such a step. The counts of the window itself are always current.
 //!
 //! | module | job |
 //! |---|---|
 //! | `table` | the counts, with a bounded number of operations |
 //! | `unindexed` | counts head blocks, unindexed blocks and merged traces, in one scan |
 //! | `indexed` | counts indexed blocks, with metrics queries that rollups answer |
+//! | `sliding` | counts only the changed steps of a rule's window |
 
 mod indexed;
+mod sliding;
 mod table;
 mod unindexed;
 
@@ -24,7 +26,7 @@ use skein_changes::{CountSeries, Steps};
 use skein_series::cache::PartialCache;
 
 use self::table::CountTable;
-use super::Analysis;
+use super::{Analysis, rule_cache::RuleCache};
 
 /// A tenant is busy if the window has this many spans per second.
 const BUSY_RATE_MIN: u64 = 1000;
@@ -62,8 +64,12 @@ impl Counter {
         }
         let Traffic { is_busy, folded_services } = self.traffic.get().cloned().unwrap_or_default();
         let cache = analysis.sources.resolver().result_cache();
-        let table = match cache.and_then(|it| it.downcast_ref::<PartialCache>()) {
-            Some(cache) if is_busy => {
+        let cache = cache.and_then(|it| it.downcast_ref::<PartialCache>());
+        let table = match (cache, RuleCache::of(analysis)) {
+            (_, Some(cache)) if self.traffic.get().is_none() && sliding::fits(steps) => {
+                sliding::count(analysis, steps, &cache).await?
+            }
+            (Some(cache), _) if is_busy => {
                 self.count_cached(analysis, steps, &folded_services, cache).await?
             }
             _ => count(analysis, steps, &folded_services).await?,
@@ -125,13 +131,21 @@ impl Counter {
 
 /// Counts all sources. The `folded` services are counted as a whole.
 async fn count(analysis: &Analysis, steps: Steps, folded: &[Arc<str>]) -> Result<CountTable> {
+    let mut table = CountTable::new(folded, &analysis.memory);
+    count_into(analysis, steps, &mut table).await?;
+    Ok(table)
+}
+
+async fn count_into(analysis: &Analysis, steps: Steps, table: &mut CountTable) -> Result<()> {
+    let intervals = intervals_of(steps)?;
+    unindexed::count(analysis, intervals, table).await?;
+    table.limit_operations();
+    Box::pin(indexed::count(analysis, intervals, table)).await
+}
+
+fn intervals_of(steps: Steps) -> Result<Intervals> {
     let step = u64::from(steps.step_seconds) * NANOS_PER_SECOND;
     let start = u64::from(steps.start_seconds) * NANOS_PER_SECOND;
     let end = start + step * steps.len as u64;
-    let intervals = Intervals::ending_at(start, end, step)?;
-    let mut table = CountTable::new(folded, &analysis.memory);
-    unindexed::count(analysis, intervals, &mut table).await?;
-    table.limit_operations();
-    indexed::count(analysis, intervals, &mut table).await?;
-    Ok(table)
+    Intervals::ending_at(start, end, step)
 }

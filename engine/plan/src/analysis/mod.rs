@@ -11,6 +11,7 @@
 //! | file | owns |
 //! |---|---|
 //! | `counts` | spans per step of time and operation |
+//! | `rule_cache` | what one evaluation of a rule leaves for the next |
 //! | `wanted` | which traces a read asks for, and finding them in a row group |
 //! | `sample` | which blocks and row groups are read, so that the cost has a bound |
 //! | `lowest_ranks` | which of the found traces are kept |
@@ -20,6 +21,7 @@ mod attribute_columns;
 mod counts;
 mod fill;
 mod lowest_ranks;
+mod rule_cache;
 mod sample;
 mod wanted;
 
@@ -38,10 +40,11 @@ use tokio::sync::OnceCell;
 
 use self::{
     counts::Counter,
+    rule_cache::RuleCache,
     sample::Sampler,
     wanted::{Timing, Wanted, search},
 };
-use crate::memory::pool_of;
+use crate::memory::{is_thread_of_rules, pool_of};
 
 /// The most spans on each side of a comparison.
 const COMPARED_SPANS_MAX: usize = 60_000;
@@ -125,6 +128,7 @@ pub struct Analysis {
     /// The memory of all counts so far. The analysis may keep them to its end.
     memory: Reservation,
     sample_memory: Reservation,
+    is_of_rule: bool,
 }
 
 impl Analysis {
@@ -145,6 +149,7 @@ impl Analysis {
             metrics,
             memory,
             sample_memory,
+            is_of_rule: is_thread_of_rules(),
         }
     }
 
@@ -305,6 +310,16 @@ impl Source for Reads<'_> {
 
     async fn counts(&self, steps: Steps) -> Result<Vec<CountSeries>> {
         self.counter.read(&self.current().analysis, steps).await
+    }
+
+    fn expects_changes(&self) -> bool {
+        RuleCache::of(&self.recent.analysis).is_none_or(|cache| cache.had_changes(self.window))
+    }
+
+    fn note_outcome(&self, has_changes: bool) {
+        if let Some(cache) = RuleCache::of(&self.recent.analysis) {
+            cache.put_outcome(self.window, has_changes);
+        }
     }
 
     fn release_traces(&self) -> Result<()> {

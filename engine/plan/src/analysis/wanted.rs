@@ -201,9 +201,14 @@ impl Wanted {
         let active = active_rows(frame, group, None, excluded, metrics).await?;
         frame.load(&ColumnNeeds { columns: columns.clone(), events: Vec::new() }, metrics).await?;
         let terms = columns.iter().map(|&column| frame.ints(column)).collect::<Result<Vec<_>>>()?;
+        // Nearly all rows lie in the same slice or gap as the one before.
+        let (mut times, mut is_slice) = (0..0_u64, false);
         let in_slices = BooleanBuffer::collect_bool(frame.len(), |row| {
             let start = terms.iter().fold(0_i64, |sum, term| sum.wrapping_add(term.value(row)));
-            touches(slices, start as u64, start as u64)
+            if !times.contains(&(start as u64)) {
+                (times, is_slice) = slice_or_gap(slices, start as u64);
+            }
+            is_slice
         });
         Ok(&active & &in_slices)
     }
@@ -215,6 +220,15 @@ impl Wanted {
         let found = self.ids.as_ref()?.iter().filter_map(|&id| source.traces().rows_of(id));
         let own = found.filter(|rows| first <= rows.start && rows.end <= end);
         Some(own.map(|rows| rows.start - first..rows.end - first).collect())
+    }
+}
+
+/// Returns the slice that has `time` and true, or else the gap that has it and false.
+fn slice_or_gap(slices: &[Range<u64>], time: u64) -> (Range<u64>, bool) {
+    let (before, after) = slices.split_at(slices.partition_point(|slice| slice.end <= time));
+    match after.first() {
+        Some(slice) if slice.start <= time => (slice.clone(), true),
+        next => (before.last().map_or(0, |it| it.end)..next.map_or(u64::MAX, |it| it.start), false),
     }
 }
 

@@ -110,14 +110,19 @@ pub(super) struct CountTable {
     services: BTreeMap<Arc<str>, Service>,
     /// True if services were folded for lack of memory, which may be available next time.
     pub(super) is_degraded: bool,
+    operations_max: usize,
     memory: Reservation,
 }
 
 impl CountTable {
     /// Begins a table in the pool of `memory`.
     pub(super) fn new(folded: &[Arc<str>], memory: &Reservation) -> Self {
-        let mut table =
-            Self { services: BTreeMap::new(), is_degraded: false, memory: memory.another() };
+        let mut table = Self {
+            services: BTreeMap::new(),
+            is_degraded: false,
+            operations_max: OPERATIONS_MAX,
+            memory: memory.another(),
+        };
         folded.iter().for_each(|name| table.service(name.clone()).fold());
         table
     }
@@ -139,9 +144,15 @@ impl CountTable {
         operations.flat_map(|(_, cells)| &cells.0).map(|it| it.1).sum()
     }
 
-    /// Folds the services with most operations: as few as leave [`OPERATIONS_MAX`].
+    /// Doubles the limit for a part of a window. Otherwise each part would fold other services near the
+    /// limit, and the window would lose the names of all of them.
+    pub(super) fn defer_folding(&mut self) {
+        self.operations_max = 2 * OPERATIONS_MAX;
+    }
+
+    /// Folds the services with most operations: as few as meet the limit.
     pub(super) fn limit_operations(&mut self) {
-        self.fold_to(OPERATIONS_MAX);
+        self.fold_to(self.operations_max);
     }
 
     fn fold_to(&mut self, operations_max: usize) {
