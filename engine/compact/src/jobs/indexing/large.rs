@@ -74,11 +74,14 @@ impl<'a> DuplicateFinder<'a> {
         let count = sort_settled(pieces, self.indexing.limits.settled_spans);
         let (id, settled) = (pieces[0].trace, &pieces[..count]);
         let blocks = self.open_near(holders, pieces, settled).await?;
-        let settled: Vec<_> = settled.iter().map(|it| holders[it.holder].meta.id).collect();
-        let is_settled = |source: &PartSource| settled.contains(&source.id);
-        let is_shared = self.trace(id, &blocks).shares_keys(&is_settled).await;
-        if !self.checked(id, &blocks, is_shared).await? {
-            pieces.drain(..count);
+        let trace = self.trace(id, &blocks);
+        for at in (0..count).rev() {
+            let block = holders[pieces[at].holder].meta.id;
+            let is_own = |source: &PartSource| source.id == block;
+            let is_shared = trace.shares_keys(&is_own).await;
+            if !self.checked(id, &blocks, is_shared).await? {
+                pieces.remove(at);
+            }
         }
         Ok(())
     }

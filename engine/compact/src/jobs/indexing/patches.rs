@@ -15,6 +15,7 @@ use skein_base::{
 };
 use skein_catalog::{BlockMeta, meta::Downsampled};
 use skein_spans::{BlockId, builder::SpanBuilder};
+use skein_summary::tables::TableLimits;
 
 use super::{
     IndexJob, Plan,
@@ -87,10 +88,9 @@ pub(super) fn sort(indexing: &IndexJob<'_>, holders: &Holders, traces: Vec<Vec<P
     sorted
 }
 
-/// Gives long traces a patch of their own, if that keeps them out of the aggregated rollup tables, which
-/// count patches from `counted_spans_min` on. Otherwise the next copy of such a trace would make these
-/// tables stale for its whole duration.
-fn long_traces_apart(sorted: Sorted, counted_spans_min: u64) -> Vec<(Kind, Vec<Vec<Piece>>)> {
+/// Gives long traces a patch of their own, if that keeps them out of the aggregated rollup tables.
+/// Otherwise the next copy of such a trace would make these tables stale for its whole duration.
+fn long_traces_apart(sorted: Sorted, limits: TableLimits) -> Vec<(Kind, Vec<Vec<Piece>>)> {
     let is_long = |pieces: &[Piece]| {
         let start = pieces.iter().map(|it| it.seconds.start).min().unwrap_or(0);
         pieces.iter().any(|it| it.seconds.start - start > LONG_TRACE_SECONDS)
@@ -99,7 +99,10 @@ fn long_traces_apart(sorted: Sorted, counted_spans_min: u64) -> Vec<(Kind, Vec<V
     for (kind, mut traces) in sorted {
         let all: u64 = traces.iter().flatten().map(Piece::spans).sum();
         let long: u64 = traces.iter().filter(|it| is_long(it)).flatten().map(Piece::spans).sum();
-        if kind.is_ordinary && long < counted_spans_min && all - long >= counted_spans_min {
+        if kind.is_ordinary
+            && long < limits.patch_spans_min()
+            && all - long >= limits.block_spans_min
+        {
             groups.push((kind, traces.extract_if(.., |it| is_long(it)).collect()));
         }
         groups.push((kind, traces));
@@ -134,9 +137,7 @@ impl Patches {
         sorted: Sorted,
     ) -> Result<Vec<(BlockMeta, Counting)>> {
         let mut written = Vec::new();
-        for (kind, mut traces) in
-            long_traces_apart(sorted, indexing.limits.tables.patch_spans_min())
-        {
+        for (kind, mut traces) in long_traces_apart(sorted, indexing.limits.tables) {
             // Row groups are sorted by time too, so few of them are needed for more than one patch.
             traces.sort_by_cached_key(|pieces| {
                 let first = pieces.iter().min_by_key(|piece| piece.seconds.start);

@@ -60,6 +60,8 @@ pub(super) struct Found {
     pub(super) listed: Vec<SplitTrace>,
     /// Long-running traces, the longest first, with serials of blocks that have no visible piece.
     pub(super) vacated: Vec<(u128, Ranges)>,
+    /// The seconds in which unreadable segments may have further pieces.
+    pub(super) unread: Ranges,
     /// The segments whose suspects were examined.
     pub(super) examined: Vec<BlockId>,
     /// See [`IndexSegment::compared_from`](skein_catalog::manifest::IndexSegment::compared_from).
@@ -125,6 +127,7 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
             ids.insert(id);
         }
         found.compared_from = lookback.compared_from;
+        found.unread = lookback.is_partial.then_some(0..u64::MAX).into_iter().collect();
     }
     drop(timed);
 
@@ -146,7 +149,8 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
     }
     if looks_anywhere {
         let skipped: Vec<u64> = near.keys().map(|&id| trace_hash(id)).collect();
-        found.examined = add_hits_anywhere(indexing, wanted, &skipped, &mut hits).await?;
+        found.examined =
+            add_hits_anywhere(indexing, wanted, &skipped, &mut hits, &mut found.unread).await?;
     }
 
     drop_vacated(indexing.manifest, &mut hits);
@@ -198,12 +202,13 @@ fn compare_new(new: &[SourceRef]) -> (BTreeSet<u128>, Vec<TimedTrace>) {
 }
 
 /// Looks for `hashes` and for suspects in all segments, but not for `skipped`. Returns the segments
-/// whose suspects it took.
+/// whose suspects it took, and adds the times of unreadable ones to `unread`.
 async fn add_hits_anywhere(
     indexing: &IndexJob<'_>,
     mut hashes: Vec<u64>,
     skipped: &[u64],
     hits: &mut BTreeMap<u64, Hits>,
+    unread: &mut Ranges,
 ) -> Result<Vec<BlockId>> {
     let (segments, mut examined) = (&indexing.manifest.segments, Vec::new());
     for segment in segments {
@@ -219,6 +224,9 @@ async fn add_hits_anywhere(
     hashes.sort_unstable();
     hashes.dedup();
     let holders = lookback::holders(&indexing.segments, indexing.tenant, segments, &hashes).await?;
+    for (segment, _) in &holders.unreadable {
+        *unread = unread.with(&segment.times);
+    }
     let mut found: Vec<(u64, u64)> = holders.found.iter().map(|it| (it.hash, it.serial)).collect();
     found.sort_unstable();
     found.dedup();

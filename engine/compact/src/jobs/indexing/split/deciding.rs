@@ -138,7 +138,7 @@ impl Deciding<'_> {
             );
         } else if pieces.len() > 1 {
             self.finder.drop_settled(self.holders, &mut pieces).await?;
-            trace.is_deduplicated = true;
+            trace.is_deduplicated = !found.unread.meets(&trace.times);
             found.traces.extend((pieces.len() > 1).then_some(pieces));
         }
         found.listed.push(trace);
