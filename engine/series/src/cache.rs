@@ -232,7 +232,7 @@ impl PartialCache {
             Cache::builder().weigher(weight).max_capacity(bytes_max).expire_after(Expiring);
         let options = Opts::new(
             "skein_engine_partial_cache_requests_total",
-            "Row group lookups in the partial series cache of metrics queries",
+            "Lookups in the partial series cache of metrics queries",
         );
         let row_groups = IntCounterVec::new(options, &["result"]).expect("the names are valid");
         let (created, swept_seconds) = (Stopwatch::start(), AtomicU64::new(0));

@@ -145,3 +145,19 @@ fn cached_series_keep_their_weights_and_lose_deleted_traces() {
         }
     });
 }
+
+#[test]
+fn cached_series_follow_a_range_that_moves_between_exact_counts_and_estimates() {
+    wait(async {
+        let world = downsampled(&[ERRORS, ("{ }", 0.25)]).await;
+        let engine = world.engine().await;
+        // Only a range with the whole minute of the spans can use the counts of the discarded ones.
+        for intervals in [0, 70, 60, 80, 0].map(|start| seconds(start, start + 3600)) {
+            let cold = world.engine().await;
+            for query in [COUNT, "{ duration < 500ms } || { status = error } | count_over_time()"] {
+                let expected = ask(&cold, query, intervals).await;
+                assert_eq!(ask(&engine, query, intervals).await, expected, "{query} {intervals:?}");
+            }
+        }
+    });
+}
