@@ -9,6 +9,7 @@ use arrow::{
     datatypes::{Int32Type, Int64Type},
 };
 use bytes::Bytes;
+use hashbrown::HashSet;
 use parquet::{
     basic::{Compression, Encoding, PageType},
     column::{
@@ -19,7 +20,7 @@ use parquet::{
     errors::Result,
     file::{
         metadata::{ColumnChunkMetaData, PageEncodingStats},
-        properties::WriterProperties,
+        properties::{EnabledStatistics, WriterProperties},
         statistics::{Statistics, ValueStatistics},
         writer::{SerializedPageWriter, TrackedWrite},
     },
@@ -119,6 +120,10 @@ impl Content {
     fn of_texts(coded: Coded, values: &StringArray, nulls: u64) -> Option<Self> {
         let texts: Vec<&[u8]> =
             coded.distinct.iter().map(|&key| values.value(key as usize).as_bytes()).collect();
+        // Two encodings of a list have the same text, and some readers need distinct entries.
+        if texts.iter().collect::<HashSet<_>>().len() < texts.len() {
+            return None;
+        }
         let (min, max) = (*texts.iter().min()?, *texts.iter().max()?);
         let statistics = ValueStatistics::new(
             Some(bound(min, 0)?),
@@ -176,6 +181,7 @@ impl<'a> DictionaryEncoder<'a> {
         let (properties, path) = (self.properties, column.path());
         let Compression::ZSTD(level) = properties.compression(path) else { return Ok(None) };
         if !properties.dictionary_enabled(path)
+            || properties.statistics_enabled(path) != EnabledStatistics::Chunk
             || properties.bloom_filter_properties(path).is_some()
             || array.len() * WIDTH_MAX / 8 > properties.column_data_page_size_limit(path)
         {
@@ -260,7 +266,7 @@ mod tests {
         array::{ArrayRef, DictionaryArray, Int32Array, Int64Array},
         record_batch::RecordBatch,
     };
-    use parquet::{arrow::ArrowWriter, file::properties::EnabledStatistics};
+    use parquet::arrow::ArrowWriter;
     use skein_testkit::random::Random;
 
     use super::*;
@@ -270,6 +276,7 @@ mod tests {
         let properties = WriterProperties::builder()
             .set_compression(super::super::zstd(1))
             .set_statistics_enabled(EnabledStatistics::Chunk)
+            .set_data_page_row_count_limit(usize::MAX)
             .build();
         let batch =
             RecordBatch::try_from_iter_with_nullable([("a", array.clone(), is_nullable)]).unwrap();
@@ -291,6 +298,7 @@ mod tests {
 
     #[test]
     fn chunks_equal_those_of_the_library() {
+        assert!(compare_with_library(Arc::new(Int32Array::from_iter_values(0..65_536)), false));
         let mut random = Random::new(1);
         let texts = (0..600_usize).map(|it| format!("{it}{}", "x".repeat(it % 90)));
         let texts: ArrayRef = Arc::new(StringArray::from_iter_values(texts));
@@ -321,6 +329,11 @@ mod tests {
         {
             assert!(!compare_with_library(Arc::new(Int64Array::from(numbers)), true));
         }
+        let twice = DictionaryArray::new(
+            Int32Array::from(vec![0, 1]),
+            Arc::new(StringArray::from(vec!["a", "a"])),
+        );
+        assert!(!compare_with_library(Arc::new(twice), true));
         for text in ["é".repeat(40), "x".repeat(1 << 20)] {
             let texts: DictionaryArray<Int32Type> = [text.as_str()].into_iter().collect();
             assert!(!compare_with_library(Arc::new(texts), true));
