@@ -466,18 +466,20 @@ impl Files {
         file.lock()?;
         let known = self.known(name);
         // Work on a copy: this thread has a low priority, and readers must not wait for its write.
-        let mut pieces = known.pieces.lock().clone();
-        pieces.update(&file)?;
+        let mut pieces = {
+            let mut all = known.pieces.lock();
+            all.update(&file)?;
+            all.excerpt(start..start + bytes.len() as u64)
+        };
         if file.metadata()?.len() + bytes.len() as u64 > self.bytes_max / OBJECT_DIVISOR {
             return Ok(());
         }
         let added = pieces.append(&file, start, bytes, object_bytes)?;
-        std::mem::swap(&mut *known.pieces.lock(), &mut pieces);
         known.used_unix_nano.store(SystemClock.now_unix_nano(), Ordering::Relaxed);
         self.written_since_look.fetch_add(added, Ordering::Relaxed);
         let total = self.bytes.fetch_add(added, Ordering::Relaxed) + added;
         self.metrics.bytes.set(total as i64);
-        Ok(())
+        known.pieces.lock().update(&file)
     }
 
     /// Removes the files that were not used for the longest time, if there is no room for `bytes`

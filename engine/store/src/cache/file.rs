@@ -37,7 +37,7 @@ struct Piece {
 }
 
 /// The pieces of a file that a process knows.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default)]
 pub(super) struct Pieces {
     /// The pieces by their start in the object. They never overlap.
     by_start: BTreeMap<u64, Piece>,
@@ -61,6 +61,13 @@ impl Pieces {
     /// Returns the length of the object, if a process has seen its end.
     pub(super) fn object_bytes(&self) -> Option<u64> {
         self.object_bytes
+    }
+
+    /// Returns a copy with only the pieces that an [`append`](Self::append) of `range` must know.
+    pub(super) fn excerpt(&self, range: Range<u64>) -> Self {
+        let before = self.by_start.range(..range.start).next_back();
+        let pieces = before.into_iter().chain(self.by_start.range(range));
+        Self { by_start: pieces.map(|(&start, &piece)| (start, piece)).collect(), ..*self }
     }
 
     /// Reads the headers of pieces that were appended since the last call.
