@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use object_store::memory::InMemory;
 use prost::Message;
 use skein_base::{tenant::TenantId, time::Window};
+use skein_catalog::deletions::{Action, Deletion, Receipt};
 use skein_engine::{
     memory::mark_thread_of_rules,
     service::engine::{Engine, EngineSettings},
@@ -24,10 +25,14 @@ use crate::{
 
 const SECOND: u64 = 1_000_000_000;
 
+fn trace_of(minute: u64, count: u64, at: u64) -> u128 {
+    (count << 40 | minute << 32 | at).into()
+}
+
 /// Returns `count` root spans within a minute. From minute 12 on, those of the zone `b` fail.
 fn spans_of(minute: u64, count: u64) -> SpanSet {
     let span = |at: u64| {
-        let trace = u128::from(count << 40 | minute << 32 | at).to_be_bytes();
+        let trace = trace_of(minute, count, at).to_be_bytes();
         let start = (FIRST_SECOND + 60 * minute + 2) * SECOND + at * (56 * SECOND / count);
         let mut span = otlp::span(trace, 1, 0, "GET /", start, 9_000_000);
         let is_b = at.is_multiple_of(3);
@@ -60,7 +65,7 @@ fn saved_row_groups(engine: &Engine, first_minute: u64) -> u64 {
     of_api.row_groups.saturating_sub(of_rule.row_groups)
 }
 
-fn evaluate_repeatedly(spans_per_minute: u64) {
+fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
     let indexer = Indexer::new(store.clone(), Habits::PLAIN);
     indexer.clock.advance(Duration::from_secs(1200));
@@ -90,14 +95,35 @@ fn evaluate_repeatedly(spans_per_minute: u64) {
     write(5, 1);
     assert_eq!(saved_row_groups(&engine, 2), 17 - 3, "a late span invalidates only its minute");
 
-    wait(indexer.run_indexing(&tenant));
-    write(7, 1);
-    saved_row_groups(&engine, 2);
+    if !ends_with_deletion {
+        wait(indexer.run_indexing(&tenant));
+        write(7, 1);
+        saved_row_groups(&engine, 2);
+        return;
+    }
+
+    // The minute loses one span and gains another, so its total stays.
+    let deletion = Deletion {
+        id: BlockId::random(),
+        action: Action::Delete,
+        query: None,
+        traces: vec![trace_of(13, spans_per_minute, 1)],
+        times: std::iter::once(0..u64::MAX).collect(),
+        receipt: Receipt::default(),
+    };
+    indexer.catalog.set_deletion(&tenant, Arc::new(deletion));
+    write(13, 1);
+    assert_eq!(saved_row_groups(&engine, 2), 0, "a deletion invalidates all minutes");
 }
 
 #[test]
 fn a_rule_counts_only_the_minutes_that_have_changed() {
-    evaluate_repeatedly(100 * u64::from(scale()));
+    evaluate_repeatedly(100 * u64::from(scale()), false);
+}
+
+#[test]
+fn a_rule_counts_no_deleted_span() {
+    evaluate_repeatedly(100, true);
 }
 
 #[cfg(feature = "soak")]
@@ -105,6 +131,6 @@ mod soak {
     /// Here the counts decide the slices and the figures of the result.
     #[test]
     fn cached_counts_give_the_same_sample() {
-        super::evaluate_repeatedly(13_000);
+        super::evaluate_repeatedly(13_000, false);
     }
 }

@@ -313,7 +313,7 @@ impl Source for Reads<'_> {
     }
 
     fn expects_changes(&self) -> bool {
-        RuleCache::of(&self.recent.analysis).is_none_or(|cache| cache.had_changes(self.window))
+        RuleCache::of(&self.recent.analysis).is_none_or(|cache| !cache.was_quiet(self.window))
     }
 
     fn note_outcome(&self, has_changes: bool) {

@@ -1,12 +1,16 @@
 //! What the analysis of a rule leaves in the series cache for the next evaluation. Other analyses rarely
 //! repeat, so they use none of it.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hash, Hasher},
+};
 
 use skein_base::time::Window;
 use skein_changes::Steps;
 use skein_series::cache::PartialCache;
 use skein_source::set::SourceSet;
+use skein_spans::BlockId;
 
 use super::Analysis;
 
@@ -37,15 +41,20 @@ impl<'a> RuleCache<'a> {
     /// Returns the slot of a step that has `spans` now.
     ///
     /// Flushes and compaction only move spans, so a step is unchanged if it has as many as before. Masks
-    /// and downsampling may keep that number, and are therefore part of the version. A completed mask
-    /// empties the cache.
+    /// and downsampling may keep that number, and are therefore part of the version.
     pub(super) fn slot(&self, steps: Steps, step: usize, spans: u64) -> StepSlot {
         let length = u64::from(steps.step_seconds);
         let number = u64::from(steps.start_seconds) / length + step as u64;
         let seconds = number * length..(number + 1) * length + 1;
         let (downsampled, mut version) =
             (self.sources.last_downsampled_second(&seconds), DefaultHasher::new());
-        (seconds, spans, downsampled, self.sources.deletions()).hash(&mut version);
+        // A mask may hide its traces only between two evaluations, but segments name it until it has
+        // emptied the cache.
+        let segments = self.sources.indexed().into_iter().flat_map(|part| &part.segments);
+        let mut deletions: BTreeSet<&BlockId> = self.sources.deletions().iter().collect();
+        let hiding = deletions.len();
+        deletions.extend(segments.flat_map(|segment| &segment.purged_of));
+        (seconds, spans, downsampled, deletions, hiding).hash(&mut version);
         // A new step replaces one that has left the window.
         let slots = steps.len.next_multiple_of(SLOTS_MIN) as u64;
         let name = format!("{} step {} of {slots}", self.sources.tenant(), number % slots);
@@ -62,9 +71,9 @@ impl<'a> RuleCache<'a> {
         self.cache.put_baseline(&slot.name, [slot.version.as_slice(), counts].concat().into());
     }
 
-    /// Returns true if the last analysis of a window of about this length found a change.
-    pub(super) fn had_changes(&self, window: Window) -> bool {
-        self.cache.baseline(&self.outcome_name(window)).is_some_and(|it| it.contains(&1))
+    /// Returns true if the last analysis of a window of about this length is known to have found no change.
+    pub(super) fn was_quiet(&self, window: Window) -> bool {
+        self.cache.baseline(&self.outcome_name(window)).is_some_and(|it| it.contains(&0))
     }
 
     pub(super) fn put_outcome(&self, window: Window, has_changes: bool) {
