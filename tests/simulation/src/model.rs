@@ -19,7 +19,7 @@ const SLACK: u64 = 2 * SKEW_MAX + 80 * MINUTE;
 /// Within this time without faults, the process must have done all that is due. It covers the daily
 /// reconciliation, the grace period and an arrival window.
 pub const CATCH_UP: u64 = 3 * DAY + 12 * HOUR;
-/// The smaller size of patches. A larger trace may stay split, and then downsampling keeps it.
+/// The smaller size of patches. A larger trace may stay split, and then outlasts all but the longest rule.
 pub const SMALL_PATCH_SPANS: u64 = 30;
 pub const REDACTED: &str = "[redacted]";
 

@@ -68,8 +68,10 @@ impl Downsampling {
         let running = kept.traces.iter().filter(|trace| trace.until_unix_nano > now_unix_nano);
         let kept_until: HashMap<u128, u64> =
             running.map(|trace| (trace.id, trace.until_unix_nano)).collect();
-        // A rule sees only the part of a split trace that lies in one block.
-        let split = indexing.manifest.split.iter().map(|trace| trace.id);
+        // A rule sees only the part of a split trace that lies in one block. After the last rule, the
+        // trace expires like any other.
+        let split =
+            indexing.manifest.split.iter().filter(|_| !rules.is_empty()).map(|trace| trace.id);
         let whole: HashSet<u128> = kept_until.keys().copied().chain(split).collect();
         Ok(Self {
             segment: segment.clone(),

@@ -294,6 +294,18 @@ async fn a_split_trace_stays_whole() {
 }
 
 #[tokio::test]
+async fn a_split_trace_does_not_outlive_retention_beside_a_kept_one() {
+    let mut world = Jobs::new().await;
+    world.limits.split_spans = 1;
+    world.add(&[(7, 1, START), (8, 1, START)]).await;
+    world.add(&[(7, 2, START)]).await;
+    let now = world.now();
+    kept::add(&*world.store, &tenant(), 8, now + DAY, now).await.unwrap();
+    world.downsample(DAY, &[]).await;
+    assert_eq!(world.visible_spans().await, [(8, 1, START)]);
+}
+
+#[tokio::test]
 async fn a_corrupt_block_stays_and_the_others_are_downsampled() {
     let mut world = Jobs::with_traces().await;
     let (segment, corrupt) =
