@@ -312,7 +312,10 @@ async fn describe_group(
     let mut described = Vec::with_capacity(members.len());
     for (&at, &base) in members.iter().zip(&bases) {
         let row = describe(&frame, base, &traces[at], &mut spans)?;
-        held.grow(row.metadata.encoded_len() * DECODED_AND_ENCODED_FACTOR)?;
+        let bytes = row.metadata.encoded_len();
+        // The spans have moved into the row.
+        of_spans.settle(of_spans.bytes().saturating_sub(bytes))?;
+        held.grow(bytes * DECODED_AND_ENCODED_FACTOR)?;
         described.push((at, row));
     }
     Ok(described)

@@ -109,13 +109,16 @@ impl ListedSpans {
     fn change(&self, edit: impl FnOnce(&mut Vec<Listed>)) {
         let mut entries = self.entries.lock();
         edit(&mut entries);
+        // An entry that can never fit must not evict the others first.
+        let mut gone: Vec<Listed> =
+            entries.extract_if(.., |it| it.bytes > self.bytes_max).collect();
         let mut bytes: u64 = entries.iter().map(|it| it.bytes).sum();
         let goes = |entry: &mut Listed| {
             let goes = bytes > self.bytes_max || entry.age >= KEPT_TIME;
             bytes -= if goes { entry.bytes } else { 0 };
             goes
         };
-        let gone: Vec<Listed> = entries.extract_if(.., goes).collect();
+        gone.extend(entries.extract_if(.., goes));
         // Freeing a head block takes milliseconds, so do not let listings wait for it.
         drop(entries);
         drop(gone);
