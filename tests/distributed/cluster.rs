@@ -481,8 +481,11 @@ fn span(trace: u64, span: u64) -> ResourceSpans {
 }
 
 fn set_of(spans: impl IntoIterator<Item = (u64, u64)>) -> SpanSet {
+    set_with(spans.into_iter().map(|(trace, number)| span(trace, number)).collect())
+}
+
+fn set_with(resource_spans: Vec<ResourceSpans>) -> SpanSet {
     let mut builder = SpanBuilder::default();
-    let resource_spans = spans.into_iter().map(|(trace, number)| span(trace, number)).collect();
     skein_spans::otlp::decode::decode(&TracesData { resource_spans }.encode_to_vec(), &mut builder)
         .unwrap();
     builder.snapshot()

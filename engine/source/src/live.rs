@@ -205,6 +205,18 @@ pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
         self.traces(tenant, block, at, Some(ids)).await
     }
 
+    /// Works like [`traces`](Self::traces), but the spans need to have only the fields of a TraceQL query.
+    async fn fields_of(
+        &self,
+        tenant: &TenantId,
+        name: &LiveRef,
+        ids: &[u128],
+        query: &str,
+    ) -> Result<Vec<SourceRef>> {
+        let _ = query;
+        self.traces(tenant, name.id, &name.at, Some(ids)).await
+    }
+
     /// Returns the live spans of the traces `ids`. Errors: `Unavailable`.
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces>;
     /// Returns the traces that got spans since the caller last asked. `looked_at` has the

@@ -76,6 +76,8 @@ pub struct SplitPlan {
     pub live: Vec<LiveRef>,
     /// The unindexed blocks to merge from, of all shards, newest first.
     pub blocks: Arc<[BlockId]>,
+    /// A TraceQL query that names all fields that are read. Other processes send only these of `live`.
+    pub query: Option<String>,
 }
 
 /// One version of a head block.
@@ -134,6 +136,13 @@ impl ScanPlan {
             plan.live.retain(|live| {
                 merged.iter().any(|&it| split.places(it).any(|(own, _)| own.id == live.id))
             });
+        }
+    }
+
+    /// Declares that scans read only the fields that this TraceQL query names.
+    pub fn read_only_fields_of(&mut self, query: &str) {
+        if let Some(split) = &mut self.split {
+            split.query = Some(query.to_owned());
         }
     }
 

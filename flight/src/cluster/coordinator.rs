@@ -234,8 +234,9 @@ impl Coordinator {
     ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats, TraceIds)>> {
         let query = skein_traceql::parse(&request.query)?;
         let order = TraceOrder::of(&query)?;
-        let (scan, shards) =
+        let (mut scan, shards) =
             self.plan_shards(tenant, request.window, Evaluated::TracesOf(&request.query)).await?;
+        scan.plan.read_only_fields_of(&request.query);
         let partitions = self.engine.partitions();
         let lower = |sources| Ok(lower_search(query.clone(), sources, request, partitions)?.plan);
         let Some(results) = self.shard_results(&scan, &shards, pace, lower)? else {
@@ -266,8 +267,12 @@ impl Coordinator {
     ) -> Result<MetricsPlan> {
         let (query, detail) = evaluate::parse_request(request)?;
         let evaluated = Evaluated::by(request)?;
-        let (scan, shards) =
+        let (mut scan, shards) =
             self.plan_shards(tenant, Some(request.intervals.window()), evaluated).await?;
+        // The weights of a sampler are in fields that the query does not name.
+        if matches!(evaluated, Evaluated::TracesOf(_)) && detail.extrapolation.is_none() {
+            scan.plan.read_only_fields_of(&request.query);
+        }
         let (intervals, partitions) = (request.intervals, self.engine.partitions());
         let mut operands: Vec<OperandPlan> = Vec::new();
         for (key, (pipeline, function)) in distinct_operands(&query) {

@@ -36,7 +36,7 @@ use skein_source::{
     SourceRef,
     live::{ArrivalListing, Arrivals, ListedHeadBlock, LiveListing, LiveTraces, RemoteLive},
     outline::LiveOutline,
-    scan_plan::LiveAt,
+    scan_plan::{LiveAt, LiveRef},
 };
 use skein_spans::{BlockId, TraceId};
 use skein_wire::{
@@ -210,21 +210,22 @@ impl LiveClient {
         read_block(pieces, tenant, &self.pools.new_pool()).await.map(|(source, _)| source)
     }
 
+    /// `fields` is a request that says only which fields the spans need.
     async fn fetch_traces(
         &self,
         tenant: &TenantId,
         block: BlockId,
         at: &LiveAt,
         ids: Option<&[u128]>,
-        keys_only: bool,
+        fields: TracesRequest,
     ) -> Result<Vec<SourceRef>> {
         let request = |trace_ids| TracesRequest {
             tenant: tenant.to_string(),
             block: block_ids_to_bytes(&[block]),
             version: at.version,
             all: ids.is_none(),
-            keys_only,
             trace_ids,
+            ..fields.clone()
         };
         let Some(ids) = ids else {
             return Ok(self
@@ -418,7 +419,7 @@ impl RemoteLive for LiveClient {
         at: &LiveAt,
         ids: Option<&[u128]>,
     ) -> Result<Vec<SourceRef>> {
-        self.fetch_traces(tenant, block, at, ids, false).await
+        self.fetch_traces(tenant, block, at, ids, TracesRequest::default()).await
     }
 
     async fn span_keys(
@@ -428,7 +429,19 @@ impl RemoteLive for LiveClient {
         at: &LiveAt,
         ids: &[u128],
     ) -> Result<Vec<SourceRef>> {
-        self.fetch_traces(tenant, block, at, Some(ids), true).await
+        let fields = TracesRequest { keys_only: true, ..TracesRequest::default() };
+        self.fetch_traces(tenant, block, at, Some(ids), fields).await
+    }
+
+    async fn fields_of(
+        &self,
+        tenant: &TenantId,
+        name: &LiveRef,
+        ids: &[u128],
+        query: &str,
+    ) -> Result<Vec<SourceRef>> {
+        let fields = TracesRequest { query: query.to_owned(), ..TracesRequest::default() };
+        self.fetch_traces(tenant, name.id, &name.at, Some(ids), fields).await
     }
 
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces> {

@@ -102,6 +102,15 @@ impl LiveService {
         let ids = if request.all { None } else { Some(trace_ids_from_bytes(&request.trace_ids)?) };
         let (tenant, block) =
             (TenantId::parse(&request.tenant)?, block_id_from_bytes(&request.block)?);
+        // A query in the syntax of a later version gets whole spans.
+        if let Some(ids) = &ids
+            && !request.query.is_empty()
+            && let Ok(query) = skein_traceql::parse(&request.query)
+        {
+            let objects =
+                self.engine.live_fields(&tenant, block, request.version, ids, &query).await?;
+            return Ok(encoded(block_pieces(objects, &[])));
+        }
         let objects = self.engine.live_traces(
             &tenant,
             block,

@@ -123,6 +123,7 @@ mod tests {
             traces: [SPLIT].into(),
             live: plan.live.clone(),
             blocks: plan.blocks.clone().into(),
+            query: None,
         });
         SourceSet::new(plan, Arc::new(NeverOpened))
     }

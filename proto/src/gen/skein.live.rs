@@ -51,6 +51,9 @@ pub struct TracesRequest {
     /// True if the spans need only their ids and times. Earlier versions send whole spans anyway.
     #[prost(bool, tag = "6")]
     pub keys_only: bool,
+    /// If not empty, the spans of `trace_ids` need only the fields of this TraceQL query. Earlier versions ignore it.
+    #[prost(string, tag = "7")]
+    pub query: ::prost::alloc::string::String,
 }
 /// Asks for traces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

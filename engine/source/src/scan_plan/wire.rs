@@ -44,6 +44,9 @@ enum Name {
     Merged {
         #[serde(with = "packed_ids")]
         traces: Vec<TraceId>,
+        /// Released versions ignore unknown fields here, and fetch whole spans.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        query: Option<String>,
     },
 }
 
@@ -57,7 +60,7 @@ fn by_kind(names: Vec<Name>) -> (Vec<LiveRef>, Vec<BlockId>, Vec<TraceIds>) {
         match name {
             Name::Live(head_block) => live.push(head_block),
             Name::Block { id } => blocks.push(id),
-            Name::Merged { traces } => merged.push(TraceIds::from(traces)),
+            Name::Merged { traces, .. } => merged.push(TraceIds::from(traces)),
         }
     }
     (live, blocks, merged)
@@ -68,9 +71,9 @@ impl From<ScanPlan> for Sources {
         let ScanPlan { tenant, live, blocks, indexed, split, left_out, duplicates, deletions } =
             plan;
         let (mut names, mut merged_from) = (names_of(live, &blocks), Vec::new());
-        if let Some(SplitPlan { traces, live, blocks }) = split {
-            let lists = [TraceIds::default(), TraceIds::default(), traces];
-            names.extend(lists.map(|list| Name::Merged { traces: list.to_vec() }));
+        if let Some(SplitPlan { traces, live, blocks, query }) = split {
+            let lists = [(Vec::new(), None), (Vec::new(), None), (traces.to_vec(), query)];
+            names.extend(lists.map(|(traces, query)| Name::Merged { traces, query }));
             merged_from = names_of(live, &blocks);
         }
         let (tenant, left_out) = (tenant.to_string(), left_out.to_vec());
@@ -84,20 +87,29 @@ impl TryFrom<Sources> for ScanPlan {
     fn try_from(sources: Sources) -> Result<Self, Error> {
         let Sources { tenant, names, left_out, merged_from, indexed, duplicates, deletions } =
             sources;
+        let query = names.iter().find_map(|name| match name {
+            Name::Merged { query, .. } => query.clone(),
+            _ => None,
+        });
         let (live, blocks, lists) = by_kind(names);
         let split = if lists.is_empty() {
             None
         } else if merged_from.is_empty() {
-            Some(split_of(&lists, live.clone(), &blocks))
+            Some(split_of(&lists, live.clone(), &blocks, query))
         } else {
             let (live, blocks, _) = by_kind(merged_from);
-            Some(split_of(&lists, live, &blocks))
+            Some(split_of(&lists, live, &blocks, query))
         };
         let (tenant, left_out) = (TenantId::parse(&tenant)?, left_out.into());
         Ok(Self { tenant, live, blocks, indexed, split, left_out, duplicates, deletions })
     }
 }
 
-fn split_of(lists: &[TraceIds], live: Vec<LiveRef>, blocks: &[BlockId]) -> SplitPlan {
-    SplitPlan { traces: trace_ids(union_of(lists)), live, blocks: blocks.into() }
+fn split_of(
+    lists: &[TraceIds],
+    live: Vec<LiveRef>,
+    blocks: &[BlockId],
+    query: Option<String>,
+) -> SplitPlan {
+    SplitPlan { traces: trace_ids(union_of(lists)), live, blocks: blocks.into(), query }
 }

@@ -164,7 +164,7 @@ impl SplitTraces {
         let mut hasher = DefaultHasher::new();
         for GroupParts { at, source, traces, .. } in self.row_groups(traces) {
             let (own, (columns, events)) = (&self.sources[at], columns_of(&source, projection));
-            (own.id, own.version, own.revision(), traces.len()).hash(&mut hasher);
+            (own.id, own.version, own.revision(), &own.query, traces.len()).hash(&mut hasher);
             traces.iter().for_each(|&trace| self.ids()[trace].hash(&mut hasher));
             // The numbers of the columns of fetched live spans depend on which traces were fetched.
             columns

@@ -19,15 +19,19 @@ use skein_source::{
     live::{LiveHeadBlock, LiveListing, LiveTraces, RemoteLive, outdated},
     outline::{LiveOutline, size_of_sources, times_of},
     split::add_common,
-    split::{merge_traces, only_span_keys},
+    split::{PartSource, SplitTraces, merge_traces, only_span_keys},
     stats::ScanMetrics,
 };
 use skein_spans::{BlockId, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 use skein_summary::columns::ColumnsBuilder;
+use skein_traceql::Query;
 
 use super::{
-    Engine, PlannedScan, block_finder::last_second_of, head_blocks::HeadBlocks,
-    local_live::live_traces, split_planner::Evaluated,
+    Engine, PlannedScan,
+    block_finder::last_second_of,
+    head_blocks::HeadBlocks,
+    local_live::live_traces,
+    split_planner::{Evaluated, columns_of},
 };
 use crate::{service::trace::TraceSources, service::trace::trace_in, sql::block_choice::BlockNeed};
 
@@ -83,6 +87,32 @@ impl Engine {
         let mut own = HashSet::new();
         add_common(ids, source.trace_index().ids(), &mut own);
         source.spans().set.only_traces(&own).map_or(Ok(None), |set| self.block_of(set))
+    }
+
+    /// Works like [`live_traces`](Self::live_traces), but the spans have only their tree and the columns
+    /// with the fields of `query`. Errors: also `Exhausted`.
+    pub fn live_fields<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        block: BlockId,
+        version: u64,
+        ids: &'a [u128],
+        query: &'a Query,
+    ) -> BoxFuture<'a, Result<Option<BlockObjects>>> {
+        Box::pin(async move {
+            let source = self.core.live.listed(tenant, block, version)?;
+            let mut own: Vec<u128> = Vec::new();
+            add_common(ids, source.trace_index().ids(), &mut own);
+            if own.is_empty() {
+                return Ok(None);
+            }
+            let all: Vec<usize> = (0..own.len()).collect();
+            let split = SplitTraces::of(own, [PartSource::of(source)].into());
+            let projection = |source: &SourceRef| columns_of(query, source);
+            let (metrics, pool) = (ScanMetrics::default(), self.core.pools.new_pool());
+            let spans = split.merge(&all, &projection, &metrics, &pool).await?;
+            self.block_of(spans.spans().set.clone())
+        })
     }
 
     /// Returns the live spans of the traces `ids` as a block, or None if there are none, and the
