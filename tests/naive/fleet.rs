@@ -19,7 +19,10 @@ use skein_engine::service::{
 };
 use skein_proto::otlp::{
     common::v1::{ArrayValue, any_value::Value},
-    trace::v1::{Span, Status},
+    trace::v1::{
+        Span, Status,
+        span::{Event, Link},
+    },
 };
 use skein_query::{
     MetricsRequest, QueryService, ScanStats, SearchRequest, SearchResult, TagNamesRequest,
@@ -429,6 +432,41 @@ fn a_condition_on_a_rare_key_reads_neither_other_keys_nor_large_values() {
             );
             assert!(engine.metrics(&tenant, request, None).await.unwrap().series.len() > 10_000);
             assert_eq!(rows(&*engine, r#"SELECT count("span.key9") FROM spans"#).await, [["2"]]);
+        }
+    });
+}
+
+#[test]
+fn link_ids_and_rare_event_keys_are_read_without_large_values() {
+    let mut random = Random::new(seed("large links"));
+    let spans = (0..400).map(|id| {
+        let mut span = otlp::span(trace(id).0, 1, 0, "work", START + id + 1, 1000);
+        let mut attributes = vec![attribute(&format!("key{id}"), text("value"))];
+        if id % 100 == 7 {
+            let words: Vec<_> = (0..8000).map(|_| format!("{:x}", random.bits())).collect();
+            attributes.push(attribute("prompt", text(&words.concat())));
+        }
+        span.events.push(Event { attributes: attributes.clone(), ..Event::default() });
+        let (trace_id, span_id) = (LEAKED.0.to_vec(), vec![0x11; 8]);
+        span.links.push(Link { trace_id, span_id, attributes, ..Link::default() });
+        span
+    });
+    let set = set_of(spans.collect());
+    wait(async {
+        let engine = engine_of(&[], &[(set, ColumnPolicy::BLOCK)]).await;
+        // The prompts take 250 kB in the links, and as much in the events.
+        for (filter, expected, reads_prompts) in [
+            ("{ link:spanID = `1111111111111111` }", 400, false),
+            ("{ link.absent = `value` }", 0, false),
+            ("{ event.key7 = `value` }", 1, false),
+            ("{ link:spanID = `1111111111111111` && link.prompt > `` }", 4, true),
+        ] {
+            let (found, stats) = count(&*engine, filter, 0..1).await;
+            assert_eq!(
+                (found, stats.bytes > 100_000),
+                (expected, reads_prompts),
+                "{filter}: {stats:?}"
+            );
         }
     });
 }

@@ -304,6 +304,12 @@ impl Frame {
             .ok_or_else(|| Error::internal(format!("column {column:?} is not loaded")))
     }
 
+    /// Returns the links, whole or with only their ids, if they were loaded.
+    pub fn loaded_links(&self) -> Option<&ListArray> {
+        let whole = self.columns.get(&Column::Links);
+        whole.or_else(|| self.columns.get(&Column::LinkIds))?.as_list_opt::<i32>()
+    }
+
     /// Returns the events column with the parts that were loaded last, if any were loaded.
     pub fn loaded_events(&self) -> Option<&ListArray> {
         self.event_list.as_ref()

@@ -21,8 +21,13 @@ impl From<ColumnNeeds> for (Vec<Column>, Vec<EventColumn>) {
 }
 
 impl ColumnNeeds {
-    /// Adds a column.
+    /// Adds a column. Whole links replace their ids.
     pub fn add(&mut self, column: Column) {
+        match column {
+            Column::LinkIds if self.columns.contains(&Column::Links) => return,
+            Column::Links => self.columns.retain(|&it| it != Column::LinkIds),
+            _ => {}
+        }
         if !self.columns.contains(&column) {
             self.columns.push(column);
         }
@@ -77,7 +82,10 @@ impl ColumnNeeds {
                     self.add_event(EventColumn::TimeOffset);
                 }
             }
-            AttributeScope::Link => self.add(Column::Links),
+            AttributeScope::Link if source.rest_may_have(RestScope::Link, key) => {
+                self.add(Column::Links)
+            }
+            AttributeScope::Link => self.add(Column::LinkIds),
             _ => {}
         }
     }
@@ -107,7 +115,7 @@ impl ColumnNeeds {
             Intrinsic::TraceDuration => &[Column::TraceDuration],
             Intrinsic::RootName => &[Column::RootName],
             Intrinsic::RootService => &[Column::RootService],
-            Intrinsic::LinkTraceId | Intrinsic::LinkSpanId => &[Column::Links],
+            Intrinsic::LinkTraceId | Intrinsic::LinkSpanId => &[Column::LinkIds],
             Intrinsic::InstrumentationName | Intrinsic::InstrumentationVersion => &[Column::Scope],
             Intrinsic::NestedSetParent => &[Column::ParentDistance, Column::ParentSpanId],
             Intrinsic::NestedSetLeft | Intrinsic::NestedSetRight => {

@@ -405,7 +405,8 @@ struct Links<'a> {
     trace_id_high: Int64Array,
     trace_id_low: Int64Array,
     span_id: Int64Array,
-    other: BinaryArray,
+    /// None if only the ids were read.
+    other: Option<BinaryArray>,
 }
 
 impl<'a> LinkAppender<'a> {
@@ -413,9 +414,7 @@ impl<'a> LinkAppender<'a> {
         let Some(list) = list_opt(batch, "links")? else { return Ok(Self { links: None }) };
         let items = list_items(list)?;
         let int = |name| ints(&items, name).cloned();
-        let other = binary_opt(&items, "other")?
-            .cloned()
-            .ok_or_else(|| Error::data("column links.other is missing"))?;
+        let other = binary_opt(&items, "other")?.cloned();
         let (trace_id_high, trace_id_low, span_id) =
             (int("trace_id_high")?, int("trace_id_low")?, int("span_id")?);
         Ok(Self { links: Some(Links { list, trace_id_high, trace_id_low, span_id, other }) })
@@ -427,7 +426,9 @@ impl<'a> LinkAppender<'a> {
             let trace_id =
                 TraceId::from_halves(links.trace_id_high.value(at), links.trace_id_low.value(at)).0;
             builder.link(trace_id, links.span_id.value(at).to_be_bytes(), |out| {
-                out.extend_from_slice(links.other.value(at))
+                if let Some(other) = &links.other {
+                    out.extend_from_slice(other.value(at));
+                }
             });
         }
     }

@@ -284,7 +284,7 @@ impl OrderedSpans {
                 rest::column(rows, chunks(), &self.demoted_with(hash), Some(hash), dictionaries)?
             }
             Column::Events => self.events(refs, events)?,
-            Column::Links => self.links(refs)?,
+            Column::Links | Column::LinkIds => self.links(refs, column)?,
             _ => return Ok(None),
         }))
     }
@@ -553,7 +553,7 @@ impl OrderedSpans {
         })
     }
 
-    fn links(&self, spans: &[RowRef]) -> Result<ArrayRef> {
+    fn links(&self, spans: &[RowRef], column: Column) -> Result<ArrayRef> {
         let chunks = &self.set.chunks;
         let starts = self.link_starts.get_or_init(|| {
             chunks.iter().map(|chunk| starts_of(&chunk.links.spans, chunk.len())).collect()
@@ -568,19 +568,23 @@ impl OrderedSpans {
                 high.push(links.trace_id_high[link]);
                 low.push(links.trace_id_low[link]);
                 span_id.push(links.span_id[link]);
-                let from = if link == 0 { 0 } else { links.other_ends[link - 1] as usize };
-                other.append_value(&links.other[from..links.other_ends[link] as usize]);
+                if column == Column::Links {
+                    let from = if link == 0 { 0 } else { links.other_ends[link - 1] as usize };
+                    other.append_value(&links.other[from..links.other_ends[link] as usize]);
+                }
             }
             offsets.push(high.len() as i32);
         }
         let rows = high.len();
-        let arrays: Vec<ArrayRef> = vec![
+        let mut arrays: Vec<ArrayRef> = vec![
             Arc::new(Int64Array::from(high)),
             Arc::new(Int64Array::from(low)),
             Arc::new(Int64Array::from(span_id)),
             Arc::new(other.finish()),
         ];
-        list_of_structs(link_fields(), offsets, arrays, rows)
+        let fields = link_fields(column);
+        arrays.truncate(fields.len());
+        list_of_structs(fields, offsets, arrays, rows)
     }
 }
 

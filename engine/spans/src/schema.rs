@@ -64,6 +64,8 @@ pub enum Column {
     RestByKey,
     Events,
     Links,
+    /// The links with only their ids. It has the name of `Links`, so a read asks for one of the two.
+    LinkIds,
     /// The [list column](super::lists) with this number among the schema's lists.
     List(u32),
 }
@@ -317,6 +319,7 @@ impl SpanSchema {
             Column::Attribute(at) | Column::Presence(at) => (at as usize) < self.attributes.len(),
             Column::List(at) => (at as usize) < self.lists.len(),
             Column::RestOf(_) => self.has(Column::Rest),
+            Column::LinkIds => self.has(Column::Links),
             Column::RestByKey => self.has_rest_by_key,
             column => FIXED.contains(&column) || self.optional.contains(&column),
         }
@@ -366,7 +369,7 @@ impl SpanSchema {
             Column::RestOf(hash) => {
                 return Field::new(format!("{REST_NAME}#{hash:x}"), DataType::Binary, true);
             }
-            Column::Links => return Field::new("links", link_list(), false),
+            Column::Links | Column::LinkIds => ("links", link_list(column), false),
             Column::Events => return Field::new("events", self.event_list(events), false),
             Column::Attribute(at) => return self.attributes[at as usize].field(),
             Column::List(at) => return self.lists[at as usize].field(),
@@ -541,19 +544,15 @@ fn columns_of<'a>(
         .map(move |(at, field)| ((from + at) as u32, field.column.kind))
 }
 
-fn link_list() -> DataType {
-    DataType::List(Arc::new(Field::new("item", DataType::Struct(link_fields()), false)))
+fn link_list(column: Column) -> DataType {
+    DataType::List(Arc::new(Field::new("item", DataType::Struct(link_fields(column)), false)))
 }
 
-/// Returns the fields of the structs in the links column.
-pub fn link_fields() -> Fields {
-    vec![
-        Field::new("trace_id_high", DataType::Int64, false),
-        Field::new("trace_id_low", DataType::Int64, false),
-        Field::new("span_id", DataType::Int64, false),
-        Field::new("other", DataType::Binary, false),
-    ]
-    .into()
+/// Returns the fields of the structs in [`Column::Links`] or [`Column::LinkIds`].
+pub fn link_fields(column: Column) -> Fields {
+    let ids = ["trace_id_high", "trace_id_low", "span_id"];
+    let other = (column == Column::Links).then(|| Field::new("other", DataType::Binary, false));
+    ids.into_iter().map(|name| Field::new(name, DataType::Int64, false)).chain(other).collect()
 }
 
 impl AttributeField {

@@ -307,7 +307,7 @@ async fn calls_in(scan: Arc<SqlScan>, unit: ScanUnit, partition: Partition) -> R
         return Ok(found);
     }
     let mut needs = ColumnNeeds::default();
-    let own = [Column::Links, Column::SpanId, Column::StatusCode, SAMPLE_RATE];
+    let own = [Column::LinkIds, Column::SpanId, Column::StatusCode, SAMPLE_RATE];
     own.into_iter().chain(CALLS).for_each(|column| needs.add(column));
     if with_times {
         SPAN_TIMES.into_iter().for_each(|column| needs.add(column));
@@ -323,8 +323,10 @@ async fn calls_in(scan: Arc<SqlScan>, unit: ScanUnit, partition: Partition) -> R
     };
     let mut count = 0;
     if with_links {
-        frame.load(&ColumnNeeds { columns: vec![Column::Links], events: vec![] }, metrics).await?;
-        count = frame.column(Column::Links)?.as_list_opt::<i32>().map_or(0, |it| it.values().len());
+        frame
+            .load(&ColumnNeeds { columns: vec![Column::LinkIds], events: vec![] }, metrics)
+            .await?;
+        count = frame.loaded_links().map_or(0, |it| it.values().len());
     }
     let chosen = scan.matching_traces(&mut frame, group, &active, metrics).await?;
     if count > 0 {

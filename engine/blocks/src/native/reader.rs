@@ -26,7 +26,7 @@ use skein_base::{
     memory::Reservation,
 };
 use skein_catalog::meta::{BlockMeta, INDEX_NAME};
-use skein_spans::schema::{Column, EventColumn, SpanSchema};
+use skein_spans::schema::{Column, EventColumn, SpanSchema, link_fields};
 use skein_store::corruption;
 
 pub use self::partial::{HeldChunks, StoredColumn};
@@ -396,12 +396,11 @@ impl BlockReader {
                             .filter_map(|part| self.footer.leaf_within(column, part.name())),
                     );
                 }
-                Column::Links => leaves.extend(
-                    ["trace_id_high", "trace_id_low", "span_id", "other"]
+                Column::Links | Column::LinkIds => leaves.extend(
+                    link_fields(column)
                         .iter()
-                        .filter_map(|part| self.footer.leaf_within(column, part)),
+                        .filter_map(|part| self.footer.leaf_within(Column::Links, part.name())),
                 ),
-
                 _ => leaves.extend(self.footer.leaf(column)),
             }
         }

@@ -211,7 +211,7 @@ impl Rows<'_> {
                 rest(needed(spans)?, &self.block.span_columns, &columns, self.spans())?
             }
             Column::Events => self.events(needed(spans)?, events)?,
-            Column::Links => self.links(needed(spans)?)?,
+            Column::Links | Column::LinkIds => self.links(needed(spans)?, column)?,
             Column::List(_) | Column::RestOf(_) | Column::RestByKey => {
                 return Err(Error::internal(format!("Tempo blocks have no column {column:?}")));
             }
@@ -374,7 +374,7 @@ impl Rows<'_> {
         Ok(Arc::new(Int64Array::from_iter_values(offsets)))
     }
 
-    fn links(&self, spans: &StructArray) -> Result<ArrayRef> {
+    fn links(&self, spans: &StructArray, wanted: Column) -> Result<ArrayRef> {
         let mut links = Links::default();
         let mut offsets = vec![0i32];
         if column(spans, "Links")?.data_type() == &DataType::Binary {
@@ -396,13 +396,15 @@ impl Rows<'_> {
             }
         }
         let rows = links.span_id.len();
-        let arrays: Vec<ArrayRef> = vec![
+        let mut arrays: Vec<ArrayRef> = vec![
             Arc::new(Int64Array::from(links.trace_id_high)),
             Arc::new(Int64Array::from(links.trace_id_low)),
             Arc::new(Int64Array::from(links.span_id)),
             Arc::new(links.other.finish()),
         ];
-        let item = Field::new("item", DataType::Struct(link_fields()), false);
+        let fields = link_fields(wanted);
+        arrays.truncate(fields.len());
+        let item = Field::new("item", DataType::Struct(fields), false);
         list(item, OffsetBuffer::new(offsets.into()), arrays, rows)
     }
 }

@@ -376,7 +376,7 @@ impl TempoBlock {
                 }
                 Column::Rare(RareField::DroppedEvents) => "DroppedEventsCount",
                 Column::Rare(RareField::DroppedLinks) => "DroppedLinksCount",
-                Column::Links => "Links",
+                Column::Links | Column::LinkIds => "Links",
                 _ => continue,
             };
             names.push(format!("{SPANS}.{of_span}"));

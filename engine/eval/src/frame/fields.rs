@@ -269,13 +269,15 @@ impl Frame {
     }
 
     pub(super) fn links(&self) -> Result<Option<(ListArray, RecordBatch)>> {
-        let Some(array) = self.columns.get(&Column::Links) else { return Ok(None) };
-        let list = array.as_list_opt::<i32>().ok_or_else(|| Error::data("links are not a list"))?;
+        let Some(list) = self.loaded_links() else { return Ok(None) };
         Ok(Some((list.clone(), list_items(list)?)))
     }
 
     fn link_attribute(&self, key: &str) -> Result<Vector> {
         let Some((_, items)) = self.links()? else { return Ok(Vector::Const(Value::Nil, 0)) };
+        if !self.source.rest_may_have(RestScope::Link, key) {
+            return Ok(Vector::Const(Value::Nil, items.num_rows()));
+        }
         let other = items
             .column_by_name("other")
             .ok_or_else(|| Error::data("column links.other is missing"))?;

@@ -111,6 +111,10 @@ impl Frame {
             self.loaded_rows.get(&column).is_some_and(|own| !has_all(own))
         };
         let mut missing = needs.clone();
+        // Once a frame has whole links, it reads their ids from these.
+        if needs.columns.contains(&Column::LinkIds) && self.columns.contains_key(&Column::Links) {
+            missing.add(Column::Links);
+        }
         missing.columns.retain(|&column| {
             self.source.schema().has(column)
                 && (!self.columns.contains_key(&column) || lacks_rows(column))
@@ -155,6 +159,7 @@ impl Frame {
         // A column that is asked for again with other rows is read whole, so at most twice.
         let is_partial = |&column: &Column| {
             let is_new = !self.columns.contains_key(&column)
+                && (column != Column::Links || self.loaded_links().is_none())
                 && (column != Column::Events || self.events.is_empty());
             rows.is_some() && is_new && !is_always_whole(column, needs)
         };

@@ -115,7 +115,9 @@ pub(super) fn needs_of_spans(frame: &Frame, counted: &mut Partial) -> ColumnNeed
 /// Returns the columns to read for the chosen spans, except for attributes of spans and events.
 pub fn needs_of_intrinsics(source: &SourceRef) -> ColumnNeeds {
     let mut needs = ColumnNeeds::default();
-    [Column::Resource, Column::Scope].into_iter().for_each(|column| needs.add(column));
+    [Column::Resource, Column::Scope, Column::Links]
+        .into_iter()
+        .for_each(|column| needs.add(column));
     let own = INTRINSICS
         .into_iter()
         .chain(TREE_INTRINSICS)

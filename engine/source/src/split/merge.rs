@@ -59,13 +59,16 @@ pub(super) fn columns_of(
     projection: Projection<'_>,
 ) -> (Vec<Column>, Vec<EventColumn>) {
     use Column::{
-        Attribute, Events, Links, List, Presence, Rare, Rest, RestByKey, RestOf, TraceState,
+        Attribute, Events, LinkIds, Links, List, Presence, Rare, Rest, RestByKey, RestOf,
+        TraceState,
     };
     let (wanted, wanted_events) = projection(source);
     let has_rest = wanted.iter().any(|column| matches!(column, Rest | RestByKey | List(_)));
+    let has_links = wanted.contains(&Links);
     let stored = wanted.into_iter().filter_map(|column| match column {
         Presence(at) => Some(Attribute(at)),
         Rest | RestByKey | RestOf(_) | List(_) if has_rest => Some(Rest),
+        LinkIds if !has_links => Some(LinkIds),
         Attribute(_) | RestOf(_) | Rare(_) | TraceState | Events | Links => Some(column),
         _ => None,
     });

@@ -365,7 +365,7 @@ impl SqlColumn {
                 needs.add_event(EventColumn::TimeOffset);
                 &[Column::TraceStart, Column::StartOffset]
             }
-            Content::LinkTraceId | Content::LinkSpanId => &[Column::Links],
+            Content::LinkTraceId | Content::LinkSpanId => &[Column::LinkIds],
             Content::SelfTime | Content::CriticalPath => {
                 needs.add_has_start(source);
                 &TIMED_TREE

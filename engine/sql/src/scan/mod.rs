@@ -461,7 +461,7 @@ async fn entry_rows(
         FieldLevel::Event => {
             needs.add_field(&FieldRef::Intrinsic(Intrinsic::EventTimeSinceStart), frame.source())
         }
-        _ => needs.add(Column::Links),
+        _ => needs.add(Column::LinkIds),
     }
     frame.load(&needs, metrics).await?;
     let bindings = frame.bindings(kept, level == FieldLevel::Event, level == FieldLevel::Link)?;
@@ -554,7 +554,7 @@ impl ScanWork for SqlScan {
         match (self.level, self.rows) {
             (FieldLevel::Event, _) => needs.add(Column::Events),
             (FieldLevel::Link, _) | (_, SpanRows::Calls | SpanRows::LinkedCalls) => {
-                needs.add(Column::Links)
+                needs.add(Column::LinkIds)
             }
             (_, SpanRows::PeerCalls) => needs.add_all(&skein_summary::calls::peer_needs(source)),
             _ => {}

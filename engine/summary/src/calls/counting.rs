@@ -44,7 +44,7 @@ pub fn call_needs(source: &SourceRef) -> ColumnNeeds {
     needs.add_all(&target_needs());
     FrameTraces::add_needs(&mut needs, source);
     if source.schema().has(Column::Links) {
-        needs.add(Column::Links);
+        needs.add(Column::LinkIds);
     }
     needs
 }

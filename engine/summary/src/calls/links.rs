@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use arrow::array::{AsArray, Int64Array, ListArray};
+use arrow::array::{Int64Array, ListArray};
 use hashbrown::HashSet;
 use skein_base::error::{Error, Result};
 use skein_eval::Frame;
@@ -41,10 +41,9 @@ pub struct FrameLinks<'a> {
 }
 
 impl<'a> FrameLinks<'a> {
-    /// `frame` must have loaded `Links`, `SpanId` and `ParentDistance`. Errors: `Internal`, `Data`.
+    /// `frame` must have loaded `LinkIds`, `SpanId` and `ParentDistance`. Errors: `Internal`, `Data`.
     pub fn of(frame: &'a Frame, services: &'a ServiceCodes) -> Result<Self> {
-        let list = frame.column(Column::Links)?.as_list_opt::<i32>();
-        let list = list.ok_or_else(|| Error::data("links are not a list"))?;
+        let list = frame.loaded_links().ok_or_else(|| Error::internal("links are not loaded"))?;
         let items = list_items(list)?;
         Ok(Self {
             list,
