@@ -93,7 +93,11 @@ async fn metrics_costs_equal_those_of_one_process() {
             // which row groups are finished.
             let tolerance = if exemplars == 0 { 0 } else { expected.bytes / 20 };
             assert!(ours.bytes.abs_diff(expected.bytes) <= tolerance, "{query}: {ours:?}");
-            assert_eq!(ours, ScanStats { bytes: ours.bytes, ..expected }, "{query}");
+            assert_eq!(
+                of_scans(ours),
+                ScanStats { bytes: ours.bytes, ..of_scans(expected) },
+                "{query}"
+            );
             assert_eq!(ours.blocks, 2, "{query}");
         }
     }
