@@ -167,7 +167,11 @@ impl SplitTraces {
         let mut hasher = DefaultHasher::new();
         for GroupParts { at, source, traces, .. } in self.row_groups(traces) {
             let (own, (columns, events)) = (&self.sources[at], columns_of(&source, projection));
-            (own.id, own.version, own.revision(), &own.query, traces.len()).hash(&mut hasher);
+            // In fetched live spans, a column that keys share has only those of the query.
+            let is_shared =
+                |it: &Column| matches!(it, Column::Rest | Column::RestOf(_) | Column::Events);
+            let query = own.query.as_deref().filter(|_| columns.iter().any(is_shared));
+            (own.id, own.version, own.revision(), query, traces.len()).hash(&mut hasher);
             traces.iter().for_each(|&trace| self.ids()[trace].hash(&mut hasher));
             // The numbers of the columns of fetched live spans depend on which traces were fetched.
             columns
