@@ -1,4 +1,4 @@
-//! What the analysis of a rule leaves in the series cache for the next evaluation. Other analyses rarely
+//! Stores the results of an incident rule in the series cache for its next evaluation. Other analyses rarely
 //! repeat, so they use none of it.
 
 use std::{
