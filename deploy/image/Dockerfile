@@ -7,8 +7,8 @@ COPY . .
 # The context has no .git. --build-arg SKEIN_COMMIT=$(git rev-parse HEAD) lets the binary name its commit.
 ARG SKEIN_COMMIT
 RUN --mount=type=cache,target=/src/target --mount=type=cache,target=/usr/local/cargo/registry \
-    cargo build --locked --profile dist --bin skein && \
-    install -D target/dist/skein /out/bin/skein && install -D -m 644 LICENSE /out/share/doc/skein/copyright
+    cargo build --locked --release --bin skein && \
+    install -D target/release/skein /out/bin/skein && install -D -m 644 LICENSE /out/share/doc/skein/copyright
 
 # --build-context binary=DIR replaces this stage by an unpacked release archive. Then nothing is compiled.
 FROM scratch AS binary

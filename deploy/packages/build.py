@@ -38,8 +38,8 @@ def run(*command: object, cwd: pathlib.Path | None = None) -> str:
 
 def built() -> pathlib.Path:
     """The binary as it is published: optimised as a whole, which takes long."""
-    run("cargo", "build", "--locked", "--profile", "dist", "--bin", "skein", cwd=ROOT)
-    return pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "dist/skein"
+    run("cargo", "build", "--locked", "--release", "--bin", "skein", cwd=ROOT)
+    return pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "release/skein"
 
 
 def check(binary: pathlib.Path, max_glibc: str | None) -> None:
