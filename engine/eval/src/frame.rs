@@ -33,7 +33,7 @@ use skein_blocks::native::reader::HeldChunks;
 use skein_source::{SourceRef, stats::Pruned};
 use skein_spans::{
     read::Texts,
-    schema::{Column, EventColumn},
+    schema::{Column, EventColumn, NestedScope},
     value::Value,
 };
 use skein_traceql::{FieldExpr, FieldRef, Intrinsic};
@@ -308,6 +308,26 @@ impl Frame {
     pub fn loaded_links(&self) -> Option<&ListArray> {
         let whole = self.columns.get(&Column::Links);
         whole.or_else(|| self.columns.get(&Column::LinkIds))?.as_list_opt::<i32>()
+    }
+
+    /// Returns the links and their encoded attributes, or None if the source has no links. Errors:
+    /// `Internal` unless [`Column::Links`] is loaded.
+    pub fn whole_links(&self) -> Result<Option<(&ListArray, &ArrayRef)>> {
+        let whole = self.loaded_links().zip(self.nested_rest(NestedScope::Link));
+        if whole.is_none() && self.source.schema().has(Column::Links) {
+            return Err(Error::internal("the attributes of links are not loaded"));
+        }
+        Ok(whole)
+    }
+
+    /// Returns all attributes of events or links that have no column, if they are loaded.
+    fn nested_rest(&self, scope: NestedScope) -> Option<&ArrayRef> {
+        match scope {
+            NestedScope::Event => self.events.get(&EventColumn::Rest),
+            NestedScope::Link => {
+                self.loaded_links()?.values().as_struct_opt()?.column_by_name(scope.rest_name())
+            }
+        }
     }
 
     /// Returns the events column with the parts that were loaded last, if any were loaded.

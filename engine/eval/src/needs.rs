@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use skein_source::SourceRef;
-use skein_spans::schema::{Column, EventColumn, RestScope};
+use skein_spans::schema::{Column, EventColumn, NestedScope, RestScope};
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
+
+/// More keys of events, or of links, are read from their whole rest: each single key costs an array.
+const SINGLE_KEYS_MAX: usize = 16;
 
 /// The columns that an expression reads from one source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,11 +24,22 @@ impl From<ColumnNeeds> for (Vec<Column>, Vec<EventColumn>) {
 }
 
 impl ColumnNeeds {
-    /// Adds a column. Whole links replace their ids.
+    /// Adds a column. Whole links replace their ids and single keys.
     pub fn add(&mut self, column: Column) {
         match column {
             Column::LinkIds if self.columns.contains(&Column::Links) => return,
-            Column::Links => self.columns.retain(|&it| it != Column::LinkIds),
+            Column::Links => self.columns.retain(|it| {
+                !matches!(it, Column::LinkIds | Column::NestedOf(NestedScope::Link, _))
+            }),
+            Column::NestedOf(scope, _) if !self.columns.contains(&column) => {
+                let has_all = match scope {
+                    NestedScope::Event => self.events.contains(&EventColumn::Rest),
+                    NestedScope::Link => self.columns.contains(&Column::Links),
+                };
+                if has_all || self.single_keys(scope) >= SINGLE_KEYS_MAX {
+                    return self.add_all_keys(scope);
+                }
+            }
             _ => {}
         }
         if !self.columns.contains(&column) {
@@ -33,8 +47,39 @@ impl ColumnNeeds {
         }
     }
 
-    /// Adds a part of the events column.
+    /// Returns the number of [`Column::NestedOf`] of `scope`.
+    pub(crate) fn single_keys(&self, scope: NestedScope) -> usize {
+        self.columns
+            .iter()
+            .filter(|it| matches!(it, Column::NestedOf(own, _) if *own == scope))
+            .count()
+    }
+
+    /// Adds all attributes of events or links that have no column.
+    pub(crate) fn add_all_keys(&mut self, scope: NestedScope) {
+        match scope {
+            NestedScope::Event => self.add_event(EventColumn::Rest),
+            NestedScope::Link => self.add(Column::Links),
+        }
+    }
+
+    /// Adds one of these attributes. A single key comes with the smallest form of its lists.
+    fn add_key(&mut self, scope: NestedScope, key: &str, source: &SourceRef) {
+        let Some(column) = source.nested_column(scope, key) else {
+            return self.add_all_keys(scope);
+        };
+        self.add(column);
+        match scope {
+            NestedScope::Event => self.add_event(EventColumn::Name),
+            NestedScope::Link => self.add(Column::LinkIds),
+        }
+    }
+
+    /// Adds a part of the events column. Their rest replaces single keys.
     pub fn add_event(&mut self, part: EventColumn) {
+        if part == EventColumn::Rest {
+            self.columns.retain(|it| !matches!(it, Column::NestedOf(NestedScope::Event, _)));
+        }
         if !self.events.contains(&part) {
             self.events.push(part);
         }
@@ -74,7 +119,7 @@ impl ColumnNeeds {
                     .event_attribute_columns(key)
                     .for_each(|(at, _)| self.add_event(EventColumn::Attribute(at)));
                 if schema.event_rest && source.rest_may_have(RestScope::Event, key) {
-                    self.add_event(EventColumn::Rest);
+                    self.add_key(NestedScope::Event, key, source);
                 }
                 // Load the list of events even if no event has the key: the query may ask for
                 // events without it.
@@ -83,7 +128,7 @@ impl ColumnNeeds {
                 }
             }
             AttributeScope::Link if source.rest_may_have(RestScope::Link, key) => {
-                self.add(Column::Links)
+                self.add_key(NestedScope::Link, key, source)
             }
             AttributeScope::Link => self.add(Column::LinkIds),
             _ => {}

@@ -16,7 +16,7 @@ use skein_blocks::{
 use skein_spans::{
     large_values::LargeValues,
     rest_by_key::key_hash,
-    schema::{Column, EventColumn, RestScope, SpanSchema},
+    schema::{Column, EventColumn, NestedScope, RestScope, SpanSchema},
     shared::SharedSnapshot,
 };
 
@@ -58,6 +58,11 @@ impl SpanSource for OpenBlock {
         } else {
             Column::Rest
         }
+    }
+
+    fn nested_column(&self, scope: NestedScope, key: &str) -> Option<Column> {
+        let is_by_key = self.schema().has(Column::NestedByKey(scope));
+        is_by_key.then(|| Column::NestedOf(scope, key_hash(key.as_bytes())))
     }
 
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {

@@ -60,7 +60,7 @@ use skein_blocks::{
 };
 use skein_spans::{
     large_values::LargeValues,
-    schema::{Column, EventColumn, RestScope, SpanSchema},
+    schema::{Column, EventColumn, NestedScope, RestScope, SpanSchema},
     shared::SharedSnapshot,
 };
 
@@ -86,6 +86,8 @@ pub trait SpanSource: Debug + Send + Sync {
     fn rest_may_have(&self, scope: RestScope, key: &str) -> bool;
     /// Returns the column from which the values of `key` in the rest of spans are best read.
     fn rest_column(&self, key: &str) -> Column;
+    /// Returns the column with only `key` of the rest of events or links, if it can be read alone.
+    fn nested_column(&self, scope: NestedScope, key: &str) -> Option<Column>;
 
     /// Returns all keys of attributes that have no column.
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>>;

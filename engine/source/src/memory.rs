@@ -20,7 +20,7 @@ use skein_spans::{
     gather::OrderedSpans,
     large_values::LargeValues,
     rest_by_key::key_hash,
-    schema::{Column, ColumnPolicy, EventColumn, RestScope, SpanSchema},
+    schema::{Column, ColumnPolicy, EventColumn, NestedScope, RestScope, SpanSchema},
     set::SpanSet,
     shared::SharedSnapshot,
     tree::{SpanOrder, order_spans},
@@ -159,6 +159,10 @@ impl SpanSource for MemorySource {
 
     fn rest_column(&self, key: &str) -> Column {
         Column::RestOf(key_hash(key.as_bytes()))
+    }
+
+    fn nested_column(&self, scope: NestedScope, key: &str) -> Option<Column> {
+        Some(Column::NestedOf(scope, key_hash(key.as_bytes())))
     }
 
     fn rest_keys(&self, scope: RestScope) -> BTreeSet<Box<str>> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::{
     array::{Array, BinaryArray, Int32Array, Int64Array, ListArray},
-    datatypes::{DataType, FieldRef},
+    datatypes::{DataType, Field, FieldRef, Schema},
     record_batch::RecordBatch,
 };
 use hashbrown::HashMap;
@@ -27,7 +27,7 @@ use super::{
     pool::Pool,
     read::{ColumnFinder, Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
     schema::REST_NAME,
-    schema::{AttributeField, RARE, SpanSchema},
+    schema::{AttributeField, NestedScope, RARE, SpanSchema},
     set::SpanChunk,
     shared::SharedSnapshot,
 };
@@ -334,6 +334,21 @@ fn key_value_field(key: &str, typed: &Typed, row: usize) -> Vec<u8> {
     out
 }
 
+/// Returns the events or links in `list`. Unless their whole rest was read, the single keys in `batch`
+/// take its place.
+fn items_of(batch: &RecordBatch, list: &ListArray, scope: NestedScope) -> Result<RecordBatch> {
+    let items = list_items(list)?;
+    if items.column_by_name(scope.rest_name()).is_some() {
+        return Ok(items);
+    }
+    let Some(rest) = scope.rest_of_keys_in(batch, list)? else { return Ok(items) };
+    let (schema, mut arrays, _) = items.into_parts();
+    let mut fields = schema.fields().to_vec();
+    fields.push(Arc::new(Field::new(scope.rest_name(), DataType::Binary, true)));
+    arrays.push(rest);
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?)
+}
+
 /// Appends the events of a batch's spans.
 struct EventAppender<'a> {
     list: Option<(&'a ListArray, RecordBatch)>,
@@ -343,7 +358,7 @@ struct EventAppender<'a> {
 impl<'a> EventAppender<'a> {
     fn new(batch: &'a RecordBatch) -> Result<Self> {
         let list = list_opt(batch, "events")?
-            .map(|list| Ok::<_, Error>((list, list_items(list)?)))
+            .map(|list| Ok::<_, Error>((list, items_of(batch, list, NestedScope::Event)?)))
             .transpose()?;
         Ok(Self { list, first_row: std::cell::Cell::new(None) })
     }
@@ -412,7 +427,7 @@ struct Links<'a> {
 impl<'a> LinkAppender<'a> {
     fn new(batch: &'a RecordBatch) -> Result<Self> {
         let Some(list) = list_opt(batch, "links")? else { return Ok(Self { links: None }) };
-        let items = list_items(list)?;
+        let items = items_of(batch, list, NestedScope::Link)?;
         let int = |name| ints(&items, name).cloned();
         let other = binary_opt(&items, "other")?.cloned();
         let (trace_id_high, trace_id_low, span_id) =

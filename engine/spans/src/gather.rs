@@ -28,7 +28,8 @@ use super::{
     columns::{AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values},
     otlp::wire::{key_values, write_bytes_field, write_varint},
     schema::{
-        AttributeField, Column, ColumnPolicy, EventColumn, RARE, SpanSchema, TextForm, link_fields,
+        AttributeField, Column, ColumnPolicy, EventColumn, NestedScope, RARE, SpanSchema, TextForm,
+        link_fields,
     },
     set::{RareColumn, SpanChunk, SpanSet},
     tree::RowRef,
@@ -283,6 +284,8 @@ impl OrderedSpans {
             Column::RestOf(hash) => {
                 rest::column(rows, chunks(), &self.demoted_with(hash), Some(hash), dictionaries)?
             }
+            Column::NestedOf(NestedScope::Event, hash) => self.event_key(rows, hash)?,
+            Column::NestedOf(NestedScope::Link, hash) => self.link_key(rows, hash)?,
             Column::Events => self.events(refs, events)?,
             Column::Links | Column::LinkIds => self.links(refs, column)?,
             _ => return Ok(None),
@@ -472,11 +475,24 @@ impl OrderedSpans {
         }
     }
 
+    fn event_starts(&self) -> &[Vec<u32>] {
+        self.event_starts
+            .get_or_init(|| {
+                self.set.chunks.iter().map(|it| starts_of(&it.events.spans, it.len())).collect()
+            })
+            .as_slice()
+    }
+
+    fn link_starts(&self) -> &[Vec<u32>] {
+        self.link_starts
+            .get_or_init(|| {
+                self.set.chunks.iter().map(|it| starts_of(&it.links.spans, it.len())).collect()
+            })
+            .as_slice()
+    }
+
     fn events(&self, spans: &[RowRef], parts: &[EventColumn]) -> Result<ArrayRef> {
-        let chunks = &self.set.chunks;
-        let starts = self.event_starts.get_or_init(|| {
-            chunks.iter().map(|chunk| starts_of(&chunk.events.spans, chunk.len())).collect()
-        });
+        let (chunks, starts) = (&self.set.chunks, self.event_starts());
         let mut positions: Vec<Vec<u32>> =
             chunks.iter().map(|chunk| vec![ABSENT; chunk.events.spans.len()]).collect();
         let mut offsets = vec![0i32];
@@ -554,10 +570,7 @@ impl OrderedSpans {
     }
 
     fn links(&self, spans: &[RowRef], column: Column) -> Result<ArrayRef> {
-        let chunks = &self.set.chunks;
-        let starts = self.link_starts.get_or_init(|| {
-            chunks.iter().map(|chunk| starts_of(&chunk.links.spans, chunk.len())).collect()
-        });
+        let (chunks, starts) = (&self.set.chunks, self.link_starts());
         let mut offsets = vec![0i32];
         let (mut high, mut low, mut span_id, mut other) =
             (Vec::new(), Vec::new(), Vec::new(), BinaryBuilder::new());

@@ -5,6 +5,8 @@
 //! key, in *buckets* that can be read alone. Earlier versions ignore this copy. See "Columns" in
 //! `engine/FORMAT.md`.
 
+pub mod nested;
+
 use std::{ops::Range, sync::Arc};
 
 use arrow::{
@@ -125,10 +127,15 @@ pub struct RestByKey<'a> {
 impl<'a> RestByKey<'a> {
     /// Groups the attributes of `rest`. Cost: a hash look-up per value.
     pub fn of(rest: &'a BinaryArray) -> Self {
+        Self::of_field(rest, 1)
+    }
+
+    /// Works like [`of`](Self::of) for the attributes with the field number `field`.
+    pub fn of_field(rest: &'a BinaryArray, field: u32) -> Self {
         let mut numbers: HashMap<&[u8], u32, FixedState> = HashMap::default();
         let (mut keys, mut found) = (Vec::new(), Vec::new());
         for (message, row) in rest.iter().zip(0..) {
-            for pair in key_values(message.unwrap_or_default(), 1) {
+            for pair in key_values(message.unwrap_or_default(), field) {
                 let number = *numbers.entry(pair.key).or_insert_with(|| {
                     keys.push((pair.key, 0..0));
                     keys.len() as u32 - 1
@@ -175,11 +182,15 @@ impl<'a> RestByKey<'a> {
             }
             put_bytes(bucket, &scratch);
         }
-        let mut column = BinaryBuilder::new();
-        buckets.iter().for_each(|bucket| column.append_value(bucket));
-        column.append_nulls(self.rows - buckets.len());
-        Arc::new(column.finish())
+        column_of(&buckets, self.rows)
     }
+}
+
+fn column_of(buckets: &[Vec<u8>], rows: usize) -> ArrayRef {
+    let mut column = BinaryBuilder::new();
+    buckets.iter().for_each(|bucket| column.append_value(bucket));
+    column.append_nulls(rows - buckets.len());
+    Arc::new(column.finish())
 }
 
 /// Builds a rest column from attributes in any order of rows. Those of one row keep their order.
@@ -194,8 +205,13 @@ impl RestBuilder {
     /// Adds an attribute. `value` is an `AnyValue` message.
     #[inline]
     pub fn add(&mut self, row: usize, key: &[u8], value: &[u8]) {
+        self.add_numbered(row, 1, key, value);
+    }
+
+    #[inline]
+    fn add_numbered(&mut self, row: usize, number: u32, key: &[u8], value: &[u8]) {
         let (before, out) = (self.bytes.len(), &mut self.bytes);
-        out.push(1 << 3 | 2);
+        write_varint(out, u64::from(number) << 3 | 2);
         write_varint(out, (bytes_field_length(key.len()) + bytes_field_length(value.len())) as u64);
         write_bytes_field(out, 1, key);
         write_bytes_field(out, 2, value);

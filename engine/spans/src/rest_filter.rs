@@ -12,7 +12,7 @@ use super::{
     otlp::wire::{AnyValue, Fields},
     pool::utf8,
     rest_by_key::RestByKey,
-    schema::RestScope,
+    schema::{NestedScope, RestScope},
 };
 
 /// A row group has the hashes of at most this many values, and one more for every
@@ -67,14 +67,25 @@ impl Key {
     }
 }
 
+/// Returns the hash that says that events or links have large values of the key with `hash`.
+fn large(scope: NestedScope, hash: u64) -> u32 {
+    XxHash64::oneshot(2 + u64::from(scope == NestedScope::Link), &hash.to_le_bytes()) as u32
+}
+
 /// The keys and values of one row group, while it is written.
 #[derive(Debug, Default)]
 pub struct GroupValues {
     /// Each key with the distinct hashes of its values.
     keys: Vec<(Key, Vec<u32>)>,
+    large: Vec<u32>,
 }
 
 impl GroupValues {
+    /// Adds the [hashes](super::rest_by_key::key_hash) of keys with large values.
+    pub fn add_large(&mut self, scope: NestedScope, hashes: &[u64]) {
+        self.large.extend(hashes.iter().map(|&hash| large(scope, hash)));
+    }
+
     /// Adds the rest of the spans or of the events.
     pub fn add(&mut self, scope: RestScope, rest: &RestByKey<'_>) {
         let mut hashes = hashbrown::HashSet::<u32, foldhash::fast::FixedState>::default();
@@ -104,7 +115,7 @@ impl RestFilter {
     pub fn add_group(&mut self, values: GroupValues, rows: usize) {
         let mut keys = values.keys;
         keys.sort_unstable_by_key(|(key, values)| (values.len(), *key));
-        let (mut hashes, mut room) = (Vec::new(), VALUES_MIN + rows / ROWS_PER_VALUE);
+        let (mut hashes, mut room) = (values.large, VALUES_MIN + rows / ROWS_PER_VALUE);
         for (key, values) in keys {
             if let Some(left) = room.checked_sub(values.len()) {
                 room = left;
@@ -127,6 +138,11 @@ impl RestFilter {
     /// Works like [`may_have`](Self::may_have) for the [hash](super::rest_by_key::key_hash) of a span's key.
     pub fn may_have_hash(&self, group: usize, hash: u64) -> bool {
         self.has(group, RestScope::Span, Key(hash).present())
+    }
+
+    /// Returns false if the [copy](super::rest_by_key::nested) has all values of the key with `hash`.
+    pub fn may_have_large(&self, group: usize, scope: NestedScope, hash: u64) -> bool {
+        self.groups.get(group).is_none_or(|all| all.binary_search(&large(scope, hash)).is_ok())
     }
 
     /// Returns false if `key = literal` holds for none of the attributes without a column in the

@@ -17,6 +17,7 @@ use arrow::{
 use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, Result};
 
+pub use super::rest_by_key::nested::NestedScope;
 use super::{
     columns::{AttributeColumn, AttributeType, Values},
     set::{RARE_FIELDS, Rare, SpanChunk, SpanSet},
@@ -66,6 +67,10 @@ pub enum Column {
     Links,
     /// The links with only their ids. It has the name of `Links`, so a read asks for one of the two.
     LinkIds,
+    /// Like `RestOf`, for the [events or links](super::rest_by_key::nested) of each span.
+    NestedOf(NestedScope, u64),
+    /// Like `RestByKey`, for events or links.
+    NestedByKey(NestedScope),
     /// The [list column](super::lists) with this number among the schema's lists.
     List(u32),
 }
@@ -161,6 +166,8 @@ pub struct SpanSchema {
     pub optional: Vec<Column>,
     /// True if the table has [`Column::RestByKey`], which [`SpanSchema::columns`] leaves out too.
     pub has_rest_by_key: bool,
+    /// The scopes that have a [`Column::NestedByKey`], which is left out likewise.
+    pub nested_by_key: Vec<NestedScope>,
     /// True if an event has dropped attributes.
     pub event_dropped: bool,
     /// True if an event has attributes without a column.
@@ -321,6 +328,8 @@ impl SpanSchema {
             Column::RestOf(_) => self.has(Column::Rest),
             Column::LinkIds => self.has(Column::Links),
             Column::RestByKey => self.has_rest_by_key,
+            Column::NestedOf(scope, _) => self.has(scope.list()),
+            Column::NestedByKey(scope) => self.nested_by_key.contains(&scope),
             column => FIXED.contains(&column) || self.optional.contains(&column),
         }
     }
@@ -368,6 +377,14 @@ impl SpanSchema {
             Column::RestByKey => (REST_BY_KEY_NAME, DataType::Binary, true),
             Column::RestOf(hash) => {
                 return Field::new(format!("{REST_NAME}#{hash:x}"), DataType::Binary, true);
+            }
+            Column::NestedByKey(scope) => (scope.by_key_name(), DataType::Binary, true),
+            Column::NestedOf(scope, hash) => {
+                return Field::new(
+                    format!("{}{hash:x}", scope.key_prefix()),
+                    DataType::Binary,
+                    true,
+                );
             }
             Column::Links | Column::LinkIds => ("links", link_list(column), false),
             Column::Events => return Field::new("events", self.event_list(events), false),
@@ -463,7 +480,10 @@ impl SpanSchema {
                     self.note_event_fields(fields);
                 }
             }
-            _ => {}
+            (name, _) => {
+                let scope = NestedScope::ALL.into_iter().find(|it| it.by_key_name() == name);
+                self.nested_by_key.extend(scope);
+            }
         }
     }
 

@@ -39,8 +39,7 @@ use skein_spans::{
     columns::AttributeType,
     gather::note_keys,
     read::{Texts, Typed},
-    rest_by_key::KeyEntry,
-    schema::{Column, EventColumn},
+    schema::{Column, EventColumn, NestedScope},
     value::{Value, value_of_any},
 };
 use skein_summary::names::{
@@ -274,10 +273,14 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
     needs.columns.extend([Column::Resource, Column::Scope]);
     needs.columns.extend((0..schema.attributes.len() as u32).map(Column::Presence));
     let rest = if schema.has_rest_by_key { Column::RestByKey } else { Column::Rest };
-    needs.columns.extend([rest, Column::Links]);
+    let [events, links] = NestedScope::ALL.map(Column::NestedByKey);
+    needs.columns.extend([rest, if schema.has(links) { links } else { Column::Links }]);
+    needs.columns.extend(schema.has(events).then_some(events));
     if schema.has(Column::Events) {
-        let of_attributes =
-            |column: &EventColumn| matches!(column, EventColumn::Attribute(_) | EventColumn::Rest);
+        let of_attributes = |column: &EventColumn| match column {
+            EventColumn::Rest => !schema.has(events),
+            other => matches!(other, EventColumn::Attribute(_)),
+        };
         needs.events.extend(schema.event_columns().into_iter().filter(of_attributes));
     }
     needs
@@ -307,13 +310,7 @@ fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<
     }
     let mut of_spans = BTreeSet::new();
     if source.schema().has_rest_by_key {
-        let buckets = frame.column(Column::RestByKey)?.as_binary::<i32>();
-        for bucket in buckets.iter().map_while(|bucket| bucket) {
-            let counts =
-                |entry: &KeyEntry<'_>| entry.rows().any(|row| row < rows.len() && rows.value(row));
-            let own = KeyEntry::all_of(bucket)?.into_iter().filter(counts);
-            of_spans.extend(own.map(|entry| String::from_utf8_lossy(entry.key).into()));
-        }
+        of_spans = frame.keys_in_buckets(Column::RestByKey, rows)?;
     } else if source.schema().has(Column::Rest) {
         let rest = frame.column(Column::Rest)?.as_binary::<i32>();
         for row in rows.set_indices().filter(|&row| rest.is_valid(row)) {

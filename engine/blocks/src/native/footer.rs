@@ -103,7 +103,8 @@ impl Layout {
         };
         let lists = (0..spans.lists.len() as u32).map(Column::List);
         let presences = (0..spans.attributes.len() as u32).map(Column::Presence);
-        let copies = lists.chain(presences).chain([Column::RestByKey]);
+        let nested = spans.nested_by_key.iter().copied().map(Column::NestedByKey);
+        let copies = lists.chain(presences).chain([Column::RestByKey]).chain(nested);
         let leaves = spans.columns().into_iter().chain(copies).filter_map(leaf).collect();
         drop(by_name);
         // Keep no copy of the key-value pairs: they are half of the footer of a small block.

@@ -2,6 +2,7 @@
 //! columns and row groups that they need, one ranged request per row group. `partial` has the reads
 //! for a filter, which asks for a row group several times.
 
+mod nested_of;
 mod partial;
 mod rest_of;
 
@@ -26,7 +27,7 @@ use skein_base::{
     memory::Reservation,
 };
 use skein_catalog::meta::{BlockMeta, INDEX_NAME};
-use skein_spans::schema::{Column, EventColumn, SpanSchema, link_fields};
+use skein_spans::schema::{Column, EventColumn, NestedScope, SpanSchema, link_fields};
 use skein_store::corruption;
 
 pub use self::partial::{HeldChunks, StoredColumn};
@@ -195,15 +196,22 @@ impl BlockReader {
         held: &HeldChunks,
     ) -> Result<(RecordBatch, u64)> {
         let stored = self.read_stored(group, columns, events, rows, held);
-        if !columns.iter().any(|column| matches!(column, Column::RestOf(_))) {
+        if !columns.iter().any(is_single_key) {
             return stored.await;
         }
         let rests = Box::pin(self.read_rests_of(group, columns, rows, held));
-        let ((batch, bytes), (rests, further_bytes)) = futures::try_join!(Box::pin(stored), rests)?;
-        Ok((with_columns(batch, rests)?, bytes + further_bytes))
+        let [of_events, of_links] = NestedScope::ALL
+            .map(|scope| Box::pin(self.read_nested_of(group, scope, columns, rows, held)));
+        let ((mut batch, mut bytes), rests, of_events, of_links) =
+            futures::try_join!(Box::pin(stored), rests, of_events, of_links)?;
+        for (arrays, fetched) in [rests, of_events, of_links] {
+            batch = with_columns(batch, arrays)?;
+            bytes += fetched;
+        }
+        Ok((batch, bytes))
     }
 
-    /// Reads all of `columns` but [`Column::RestOf`].
+    /// Reads all of `columns` but those of single keys.
     async fn read_stored(
         &self,
         group: usize,
@@ -317,7 +325,8 @@ impl BlockReader {
         let chunks = self.footer.chunks(group);
         let schema = self.footer.parquet().file_metadata().schema_descr();
         let (in_file, presences) = (self.in_file(columns), self.presences_of(columns));
-        let leaves = self.leaves_of(&in_file, events);
+        let mut leaves = self.leaves_of(&in_file, events);
+        leaves.extend(self.large_value_leaves(group, columns));
         // Presence is read from all pages.
         let paged = rows.filter(|_| presences.is_empty());
         let stored = |leaf: usize| self.sizes_of_pages(group, leaf, paged)[1];
@@ -348,9 +357,7 @@ impl BlockReader {
             .max();
         leaves.iter().map(|&leaf| bytes(leaf)).chain(bits).sum::<usize>()
             + starts
-            + columns.iter().filter(|it| matches!(it, Column::RestOf(_))).count()
-                * all
-                * size_of::<i32>()
+            + columns.iter().filter(|it| is_single_key(it)).count() * all * size_of::<i32>()
             + unpacked.unwrap_or(0)
     }
 
@@ -513,6 +520,10 @@ impl BlockReader {
         let input = FetchedRanges { ranges: vec![(range, bytes)], length: self.meta.data_bytes };
         Ok(Some((self.columns_of(group).with_input(input), chunk.dictionary_bytes)))
     }
+}
+
+fn is_single_key(column: &Column) -> bool {
+    matches!(column, Column::RestOf(_) | Column::NestedOf(..))
 }
 
 fn opening(meta: &BlockMeta) -> String {

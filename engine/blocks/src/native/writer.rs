@@ -27,13 +27,12 @@ use skein_base::error::{Error, Result};
 use skein_spans::{
     TraceId,
     columns::AttributeType,
-    gather::{OrderedSpans, note_keys},
+    gather::OrderedSpans,
     large_values::LargeValues,
     lists::ListColumn,
-    read::list_items,
-    rest_by_key::{self, RestByKey},
+    rest_by_key::{self, RestByKey, nested},
     rest_filter::{GroupValues, RestFilter},
-    schema::{AttributeField, Column, RestScope, TextForm},
+    schema::{AttributeField, Column, NestedScope, RestScope, TextForm},
     schema::{REST_BY_KEY_NAME, REST_NAME},
     shared::{SharedKind, SharedSnapshot},
     tree::TraceRows,
@@ -118,8 +117,9 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     let fields = columns.iter().map(|&column| spans.schema.field(column, &events));
     let large = spans.schema.attributes.iter().zip(0..).filter(|(field, _)| field.is_large);
     let mut copies: Vec<Column> = large.map(|(_, at)| Column::Presence(at)).collect();
-    let is_by_key = rest_by_key::is_useful(spans);
-    copies.extend(is_by_key.then_some(Column::RestByKey));
+    copies.extend(rest_by_key::is_useful(spans).then_some(Column::RestByKey));
+    let by_key = NestedScope::ALL.into_iter().filter(|scope| scope.is_useful(spans));
+    copies.extend(by_key.map(Column::NestedByKey));
     let fields = fields.chain(copies.iter().map(|&column| spans.schema.field(column, &[])));
     let fields = fields.chain(lists.iter().map(|list| list.field.field()));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
@@ -165,18 +165,15 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
             }
             Ok(())
         };
-        let (mut values, mut by_key) = (GroupValues::default(), None);
+        let (mut values, mut by_key) = (GroupValues::default(), Vec::<(Column, ArrayRef)>::new());
         for (&column, field) in columns.iter().chain(&copies).zip(schema.fields()) {
-            let array = match by_key.take_if(|_| column == Column::RestByKey) {
-                Some(array) => array,
+            let array = match by_key.iter().position(|copy| copy.0 == column) {
+                Some(at) => by_key.swap_remove(at).1,
                 None => spans.column(range.clone(), column, &events)?,
             };
-            if column == Column::Rest {
-                let rest = RestByKey::of(array.as_binary());
-                note_rest(&mut found.span_keys, &mut values, RestScope::Span, &rest);
-                by_key = is_by_key.then(|| rest.column());
+            if column != Column::Events || spans.schema.event_rest {
+                by_key.extend(found.note(column, &array, &mut values, &copies)?);
             }
-            found.note(column, &array, &mut values)?;
             write(field, &slices_of(spans, column, array))?;
         }
         for (list, field) in lists.iter().zip(&schema.fields()[columns.len() + copies.len()..]) {
@@ -206,6 +203,7 @@ fn slices_of(spans: &OrderedSpans, column: Column, array: ArrayRef) -> Vec<Array
     let mut ends = Vec::new();
     match (column, array.as_string_view_opt()) {
         (Column::RestByKey, _) => ends.extend(1..=rest_by_key::bucket_count(array.len())),
+        (Column::NestedByKey(_), _) => ends.extend(1..=nested::bucket_count(array.len())),
         (Column::Attribute(at), Some(texts)) if spans.schema.attributes[at as usize].is_large => {
             let mut bytes = 0;
             for (length, end) in texts.lengths().zip(1..) {
@@ -230,8 +228,12 @@ fn note_rest(
     scope: RestScope,
     rest: &RestByKey<'_>,
 ) {
-    keys.append(&mut rest.iter().map(|(key, _)| String::from_utf8_lossy(key).into()).collect());
+    note_keys(keys, rest);
     values.add(scope, rest);
+}
+
+fn note_keys(keys: &mut BTreeSet<Box<str>>, rest: &RestByKey<'_>) {
+    keys.append(&mut rest.iter().map(|(key, _)| String::from_utf8_lossy(key).into()).collect());
 }
 
 fn finish(
@@ -395,8 +397,13 @@ fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
         builder = plain_text(builder, path.clone())
             .set_column_data_page_size_limit(path, LARGE_VALUE_PAGE_BYTES);
     }
-    builder = builder.set_column_data_page_size_limit(REST_BY_KEY_NAME.into(), BUCKET_PAGE_BYTES);
-    for path in [REST_NAME.into(), REST_BY_KEY_NAME.into(), event("attributes_rest")] {
+    let by_key =
+        [REST_BY_KEY_NAME, NestedScope::Event.by_key_name(), NestedScope::Link.by_key_name()];
+    for name in by_key {
+        builder = builder.set_column_data_page_size_limit(name.into(), BUCKET_PAGE_BYTES);
+    }
+    let rests = [ColumnPath::from(REST_NAME), event("attributes_rest")];
+    for path in rests.into_iter().chain(by_key.map(ColumnPath::from)) {
         builder = plain_text(builder, path.clone())
             .set_column_statistics_enabled(path, EnabledStatistics::None);
     }
@@ -472,8 +479,21 @@ impl Found {
         }
     }
 
-    /// Takes note of a column of a row group. `values` gets the rare attributes of events.
-    fn note(&mut self, column: Column, array: &dyn Array, values: &mut GroupValues) -> Result<()> {
+    /// Takes note of a column of a row group. `values` gets its rare attributes, which events must have.
+    /// Returns these grouped by key, if `copies` has a column for that.
+    fn note(
+        &mut self,
+        column: Column,
+        array: &dyn Array,
+        values: &mut GroupValues,
+        copies: &[Column],
+    ) -> Result<Option<(Column, ArrayRef)>> {
+        let has_copy = |scope| copies.contains(&Column::NestedByKey(scope));
+        let copy = |scope: NestedScope, rest: &RestByKey<'_>, values: &mut GroupValues| {
+            let (buckets, large) = rest.nested_column(array.as_list());
+            values.add_large(scope, &large);
+            (Column::NestedByKey(scope), buckets)
+        };
         let note_used = |is_used: &mut [bool]| {
             for &id in array.as_primitive::<Int32Type>().values() {
                 is_used[id as usize] = true;
@@ -482,29 +502,27 @@ impl Found {
         match column {
             Column::Resource => note_used(&mut self.resources),
             Column::Scope => note_used(&mut self.scopes),
-
+            Column::Rest => {
+                let (rest, by_key) = (RestByKey::of(array.as_binary()), Column::RestByKey);
+                note_rest(&mut self.span_keys, values, RestScope::Span, &rest);
+                return Ok(copies.contains(&by_key).then(|| (by_key, rest.column())));
+            }
             Column::Events => {
-                let items = list_items(array.as_list::<i32>())?;
-                if let Some(rests) = items.column_by_name("attributes_rest") {
-                    note_rest(
-                        &mut self.event_keys,
-                        values,
-                        RestScope::Event,
-                        &RestByKey::of(rests.as_binary()),
-                    );
-                }
+                let scope = NestedScope::Event;
+                let rest = RestByKey::of(scope.rest_in(array.as_list())?);
+                note_rest(&mut self.event_keys, values, RestScope::Event, &rest);
+                return Ok(has_copy(scope).then(|| copy(scope, &rest, values)));
             }
             Column::Links => {
-                let items = list_items(array.as_list::<i32>())?;
-                if let Some(others) = items.column_by_name("other") {
-                    for other in others.as_binary::<i32>().iter().flatten() {
-                        note_keys(&mut self.link_keys, other, 4);
-                    }
-                }
+                let scope = NestedScope::Link;
+                let rest =
+                    RestByKey::of_field(scope.rest_in(array.as_list())?, scope.field_number());
+                note_keys(&mut self.link_keys, &rest);
+                return Ok(has_copy(scope).then(|| copy(scope, &rest, values)));
             }
             _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 }
 

@@ -212,7 +212,11 @@ impl Rows<'_> {
             }
             Column::Events => self.events(needed(spans)?, events)?,
             Column::Links | Column::LinkIds => self.links(needed(spans)?, column)?,
-            Column::List(_) | Column::RestOf(_) | Column::RestByKey => {
+            Column::List(_)
+            | Column::RestOf(_)
+            | Column::RestByKey
+            | Column::NestedOf(..)
+            | Column::NestedByKey(_) => {
                 return Err(Error::internal(format!("Tempo blocks have no column {column:?}")));
             }
             Column::Attribute(_) | Column::Presence(_) => {

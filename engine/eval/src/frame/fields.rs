@@ -11,7 +11,10 @@ use arrow::{
     datatypes::Int64Type,
     record_batch::RecordBatch,
 };
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    memory::array_bytes,
+};
 use skein_spans::{
     SpanId, TraceId,
     gather::note_keys,
@@ -21,7 +24,8 @@ use skein_spans::{
         wire::{Fields, KeyValue},
     },
     read::{Texts, Typed, list_items},
-    schema::{Column, EventColumn, RestScope},
+    rest_by_key::KeyEntry,
+    schema::{Column, EventColumn, NestedScope, RestScope},
     value::{Value, value_of_any},
 };
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
@@ -126,8 +130,8 @@ impl Frame {
     }
 
     /// Returns the keys of the attributes that events of `rows` have, and the keys of those that
-    /// links of `rows` have. Only the loaded columns of events count. The links must be loaded. Errors:
-    /// `Internal` if they are not, `Data`.
+    /// links of `rows` have. Only the loaded columns of events count. Each [`Column::NestedByKey`] of
+    /// the source must be loaded, and links without one. Errors: `Internal` if they are not, `Data`.
     pub fn nested_keys(&self, rows: &BooleanBuffer) -> Result<[BTreeSet<Box<str>>; 2]> {
         let [mut of_events, mut of_links] = [BTreeSet::new(), BTreeSet::new()];
         let chosen = |list: &ListArray| -> Vec<usize> {
@@ -146,12 +150,33 @@ impl Frame {
                 note_keys_of(&mut of_events, rest, &events, 1)?;
             }
         }
-        if let Some((list, items)) = self.links()? {
-            let other = items.column_by_name("other");
-            let other = other.ok_or_else(|| Error::data("column links.other is missing"))?;
-            note_keys_of(&mut of_links, other, &chosen(&list), 4)?;
+        let [events, links] = NestedScope::ALL.map(Column::NestedByKey);
+        if self.source.schema().has(events) {
+            of_events.append(&mut self.keys_in_buckets(events, rows)?);
+        }
+        if self.source.schema().has(links) {
+            of_links = self.keys_in_buckets(links, rows)?;
+        } else if let Some((list, other)) = self.whole_links()? {
+            note_keys_of(&mut of_links, other, &chosen(list), 4)?;
         }
         Ok([of_events, of_links])
+    }
+
+    /// Returns the keys that `rows` have in a column that is grouped by key. The frame must have its
+    /// whole row group. Errors: `Internal` if the column is not loaded, `Data`.
+    pub fn keys_in_buckets(
+        &self,
+        column: Column,
+        rows: &BooleanBuffer,
+    ) -> Result<BTreeSet<Box<str>>> {
+        let mut keys = BTreeSet::new();
+        for bucket in self.column(column)?.as_binary::<i32>().iter().map_while(|bucket| bucket) {
+            let counts =
+                |entry: &KeyEntry<'_>| entry.rows().any(|row| row < rows.len() && rows.value(row));
+            let own = KeyEntry::all_of(bucket)?.into_iter().filter(counts);
+            keys.extend(own.map(|entry| Box::<str>::from(String::from_utf8_lossy(entry.key))));
+        }
+        Ok(keys)
     }
 
     /// Returns true if a row of `rows` has an event. The events must be loaded.
@@ -254,7 +279,25 @@ impl Frame {
         let column =
             |(at, _)| Ok(Vector::Typed(Typed::of(self.event_part(EventColumn::Attribute(at))?)?));
         let columns = columns.map(column).collect::<Result<Vec<_>>>()?;
-        Ok(with_rest(columns, self.events.get(&EventColumn::Rest), key, self.event_count()))
+        let rest = self.rest_with(NestedScope::Event, key, self.loaded_events())?;
+        Ok(with_rest(columns, rest.as_ref(), key, self.event_count()))
+    }
+
+    /// Returns the loaded rest of the events or links in `list`: the whole one, or one with only `key`.
+    fn rest_with(
+        &self,
+        scope: NestedScope,
+        key: &str,
+        list: Option<&ListArray>,
+    ) -> Result<Option<ArrayRef>> {
+        if let Some(whole) = self.nested_rest(scope) {
+            return Ok(Some(whole.clone()));
+        }
+        let own = self.source.nested_column(scope, key).and_then(|it| self.columns.get(&it));
+        let Some((own, list)) = own.zip(list) else { return Ok(None) };
+        let copy = self.scratch_memory();
+        copy.grow(array_bytes(own))?;
+        scope.rest_of_keys(&[own], list).map(Some)
     }
 
     /// Returns a loaded part of all events. Errors: `Internal` if it is not loaded.
@@ -268,20 +311,21 @@ impl Frame {
         self.event_list.as_ref().map_or(0, |list| list.values().len())
     }
 
-    pub(super) fn links(&self) -> Result<Option<(ListArray, RecordBatch)>> {
+    fn links(&self) -> Result<Option<(ListArray, RecordBatch)>> {
         let Some(list) = self.loaded_links() else { return Ok(None) };
         Ok(Some((list.clone(), list_items(list)?)))
     }
 
     fn link_attribute(&self, key: &str) -> Result<Vector> {
-        let Some((_, items)) = self.links()? else { return Ok(Vector::Const(Value::Nil, 0)) };
+        let Some(list) = self.loaded_links() else { return Ok(Vector::Const(Value::Nil, 0)) };
+        let links = list.values().len();
         if !self.source.rest_may_have(RestScope::Link, key) {
-            return Ok(Vector::Const(Value::Nil, items.num_rows()));
+            return Ok(Vector::Const(Value::Nil, links));
         }
-        let other = items
-            .column_by_name("other")
-            .ok_or_else(|| Error::data("column links.other is missing"))?;
-        Ok(first_of(rest_values(other, key, 4, &[]).into_iter().collect(), items.num_rows()))
+        let other = self.rest_with(NestedScope::Link, key, Some(list))?;
+        let other =
+            other.ok_or_else(|| Error::internal("the attributes of links are not loaded"))?;
+        Ok(first_of(rest_values(&other, key, 4, &[]).into_iter().collect(), links))
     }
 
     fn intrinsic(&self, intrinsic: Intrinsic) -> Result<Vector> {

@@ -16,7 +16,7 @@ use skein_blocks::{
 use skein_source::{SourceRef, read::read_reserved, stats::ScanMetrics};
 use skein_spans::{
     read::{ColumnFinder, list_items},
-    schema::{Column, EventColumn},
+    schema::{Column, EventColumn, NestedScope},
 };
 use skein_traceql::{FieldRef, Intrinsic};
 
@@ -38,6 +38,7 @@ fn is_always_whole(column: Column, needs: &ColumnNeeds) -> bool {
         | Column::Presence(_)
         | Column::RestOf(_)
         | Column::RestByKey
+        | Column::NestedByKey(_)
         | Column::List(_) => true,
         // The id of a span's parent is in the parent's row.
         Column::SpanId => needs.columns.contains(&Column::ParentDistance),
@@ -114,6 +115,12 @@ impl Frame {
         // Once a frame has whole links, it reads their ids from these.
         if needs.columns.contains(&Column::LinkIds) && self.columns.contains_key(&Column::Links) {
             missing.add(Column::Links);
+        }
+        // The same holds for single keys.
+        for scope in NestedScope::ALL {
+            if needs.single_keys(scope) > 0 && self.nested_rest(scope).is_some() {
+                missing.add_all_keys(scope);
+            }
         }
         missing.columns.retain(|&column| {
             self.source.schema().has(column)

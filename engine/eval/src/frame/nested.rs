@@ -40,21 +40,22 @@ impl Frame {
     /// Calls `visit` for each attribute of the events or links (by `scope`) of `rows`, with its key
     /// and with the rows and values. The last event or link of a span that has the key counts. If
     /// this one repeats the key, the first value counts. All attributes must be loaded. Errors:
-    /// those of `visit`, `Data`, `Exhausted`, `Cancelled`.
+    /// those of `visit`, `Internal` if some are not, `Data`, `Exhausted`, `Cancelled`.
     pub fn visit_nested_attributes(
         &self,
         scope: AttributeScope,
         rows: &BooleanBuffer,
         mut visit: impl FnMut(&str, &mut dyn Iterator<Item = (u32, Value)>) -> Result<()>,
     ) -> Result<()> {
-        let links = self.links()?;
-        let (list, columns, messages, field_number) = match (scope, &self.event_list, &links) {
-            (AttributeScope::Event, Some(list), _) if self.has_events(rows) => {
-                let columns = self.source.schema().event_attributes.as_slice();
-                (list, columns, self.events.get(&EventColumn::Rest), 1)
+        let schema = self.source.schema();
+        let (list, columns, messages, field_number) = match (scope, &self.event_list) {
+            (AttributeScope::Event, Some(list)) if self.has_events(rows) => {
+                let rest = schema.event_rest.then(|| self.event_part(EventColumn::Rest));
+                (list, schema.event_attributes.as_slice(), rest.transpose()?, 1)
             }
-            (AttributeScope::Link, _, Some((list, items))) => {
-                (list, &[][..], items.column_by_name("other"), 4)
+            (AttributeScope::Link, _) => {
+                let Some((list, other)) = self.whole_links()? else { return Ok(()) };
+                (list, &[][..], Some(other), 4)
             }
             _ => return Ok(()),
         };

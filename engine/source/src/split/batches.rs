@@ -108,7 +108,10 @@ impl SplitTraces {
             // Spans in memory have no sizes by column.
             let of_span = |column: &Column| match *column {
                 Column::Attribute(at) => schema.attributes[at as usize].is_large,
-                other => matches!(other, Column::Rest | Column::RestOf(_) | Column::Links),
+                other => matches!(
+                    other,
+                    Column::Rest | Column::RestOf(_) | Column::Links | Column::NestedOf(..)
+                ),
             };
             let of_event = |column: &EventColumn| match *column {
                 EventColumn::Attribute(at) => schema.event_attributes[at as usize].is_large,

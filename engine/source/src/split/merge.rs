@@ -59,7 +59,7 @@ pub(super) fn columns_of(
     projection: Projection<'_>,
 ) -> (Vec<Column>, Vec<EventColumn>) {
     use Column::{
-        Attribute, Events, LinkIds, Links, List, Presence, Rare, Rest, RestByKey, RestOf,
+        Attribute, Events, LinkIds, Links, List, NestedOf, Presence, Rare, Rest, RestByKey, RestOf,
         TraceState,
     };
     let (wanted, wanted_events) = projection(source);
@@ -69,7 +69,9 @@ pub(super) fn columns_of(
         Presence(at) => Some(Attribute(at)),
         Rest | RestByKey | RestOf(_) | List(_) if has_rest => Some(Rest),
         LinkIds if !has_links => Some(LinkIds),
-        Attribute(_) | RestOf(_) | Rare(_) | TraceState | Events | Links => Some(column),
+        Attribute(_) | RestOf(_) | NestedOf(..) | Rare(_) | TraceState | Events | Links => {
+            Some(column)
+        }
         _ => None,
     });
     let mut known = hashbrown::HashSet::new();
@@ -168,8 +170,16 @@ impl SplitTraces {
         for GroupParts { at, source, traces, .. } in self.row_groups(traces) {
             let (own, (columns, events)) = (&self.sources[at], columns_of(&source, projection));
             // In fetched live spans, a column that keys share has only those of the query.
-            let is_shared =
-                |it: &Column| matches!(it, Column::Rest | Column::RestOf(_) | Column::Events);
+            let is_shared = |it: &Column| {
+                matches!(
+                    it,
+                    Column::Rest
+                        | Column::RestOf(_)
+                        | Column::Events
+                        | Column::Links
+                        | Column::NestedOf(..)
+                )
+            };
             let query = own.query.as_deref().filter(|_| columns.iter().any(is_shared));
             (own.id, own.version, own.revision(), query, traces.len()).hash(&mut hasher);
             traces.iter().for_each(|&trace| self.ids()[trace].hash(&mut hasher));

@@ -57,6 +57,64 @@ impl OrderedSpans {
         let own = all[all.partition_point(|it| it.0 < hash)..].iter();
         own.take_while(|it| it.0 == hash).map(|it| it.1).collect()
     }
+
+    /// Returns the entries in the rest of the events of `rows` whose key has `hash`.
+    pub(super) fn event_key(&self, rows: &Rows<'_>, hash: u64) -> Result<ArrayRef> {
+        let (pools, is_own) =
+            (&self.set.event_attributes, |key: &str| key_hash(key.as_bytes()) == hash);
+        let demoted = self.schema.event_demoted.iter().copied();
+        let demoted: Vec<u32> = demoted.filter(|&id| is_own(&pools[id as usize].0.key)).collect();
+        let (mut builder, mut value) = (RestBuilder::default(), Vec::new());
+        for (number, (chunk, starts)) in self.set.chunks.iter().zip(self.event_starts()).enumerate()
+        {
+            let (spans, attributes) = (&chunk.events.spans, &chunk.events.attributes);
+            let spans_of = |events: &[u32]| -> Vec<u32> {
+                events.iter().map(|&it| spans[it as usize]).collect()
+            };
+            let position = |event: u32| (event - starts[spans[event as usize] as usize]) as usize;
+            for column in demoted.iter().filter_map(|&id| find_column(&attributes.columns, id)) {
+                let (attribute, strings) = &pools[column.id as usize];
+                rows.for_each(number, &spans_of(&column.rows), |row, at| {
+                    value.clear();
+                    write_any_value(&mut value, column, at, strings);
+                    builder.add_nested(
+                        row,
+                        position(column.rows[at]),
+                        attribute.key.as_bytes(),
+                        &value,
+                    );
+                });
+            }
+            let rest = &attributes.rest;
+            for key in attributes.rest_keys().iter().filter(|key| is_own(key)) {
+                rows.for_each(number, &spans_of(&rest.rows), |row, at| {
+                    for pair in key_values(rest.get(at), 1).filter(|it| it.key == key.as_bytes()) {
+                        let value = pair.value.unwrap_or_default();
+                        builder.add_nested(row, position(rest.rows[at]), pair.key, value);
+                    }
+                });
+            }
+        }
+        builder.finish(rows.len)
+    }
+
+    /// Returns the attributes of the links of `rows` whose key has `hash`. Skips other values unread.
+    pub(super) fn link_key(&self, rows: &Rows<'_>, hash: u64) -> Result<ArrayRef> {
+        let mut builder = RestBuilder::default();
+        for (number, (chunk, starts)) in self.set.chunks.iter().zip(self.link_starts()).enumerate()
+        {
+            let links = &chunk.links;
+            rows.for_each(number, &links.spans, |row, link| {
+                let from = link.checked_sub(1).map_or(0, |it| links.other_ends[it] as usize);
+                let other = &links.other[from..links.other_ends[link] as usize];
+                let position = link - starts[links.spans[link] as usize] as usize;
+                for pair in key_values(other, 4).filter(|it| key_hash(it.key) == hash) {
+                    builder.add_nested(row, position, pair.key, pair.value.unwrap_or_default());
+                }
+            });
+        }
+        builder.finish(rows.len)
+    }
 }
 
 /// Returns the rest of `rows`, or its entries whose key has the hash `only`. `demoted` ascends. These

@@ -6,7 +6,7 @@ use std::ops::Range;
 use arrow::buffer::BooleanBuffer;
 use bytes::Bytes;
 use skein_base::error::Result;
-use skein_spans::schema::{Column, EventColumn};
+use skein_spans::schema::{Column, EventColumn, NestedScope};
 
 use super::BlockReader;
 use crate::{
@@ -55,7 +55,8 @@ impl BlockReader {
     /// Returns the size of `columns` in row group `group` after decompression. It is a measure of
     /// the work of reading them. `events` lists the columns to include in the events column.
     pub fn unpacked_bytes(&self, group: usize, columns: &[Column], events: &[EventColumn]) -> u64 {
-        let (chunks, leaves) = (self.footer.chunks(group), self.leaves_of(columns, events));
+        let (chunks, mut leaves) = (self.footer.chunks(group), self.leaves_of(columns, events));
+        leaves.extend(self.large_value_leaves(group, columns));
         leaves.iter().fold(0, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
     }
 
@@ -118,12 +119,16 @@ impl BlockReader {
         held: &HeldChunks,
     ) -> Result<(FetchedColumns<'a, FetchedRanges>, u64)> {
         // A slow store sends most chunks as soon as single pages, and gaps would split the request.
-        let (chunks, by_key) = (self.footer.chunks(group), self.footer.leaf(Column::RestByKey));
+        let (chunks, [events, links]) =
+            (self.footer.chunks(group), NestedScope::ALL.map(Column::NestedByKey));
+        let by_key = [Column::RestByKey, events, links].map(|column| self.footer.leaf(column));
         let (whole, paged): (Vec<usize>, Vec<usize>) = leaves.iter().partition(|&&leaf| {
             let chunk = &chunks[leaf];
             let values = chunk.entries.saturating_sub(chunk.nulls.unwrap_or_default());
             let has_large_values = chunk.unpacked_bytes / values.max(1) >= PAGED_VALUE_BYTES;
-            chunk.bytes <= self.bytes_per_wait as u64 && Some(leaf) != by_key && !has_large_values
+            chunk.bytes <= self.bytes_per_wait as u64
+                && !by_key.contains(&Some(leaf))
+                && !has_large_values
         });
         let mut needed = columns.ranges(&paged);
         needed.extend(whole.iter().map(|&leaf| chunks[leaf].range()));

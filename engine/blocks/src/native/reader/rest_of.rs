@@ -65,18 +65,14 @@ impl BlockReader {
                     }
                 }
             }
-            let mut array = builder.finish(all)?;
-            if let Rows::Only(ranges) = rows {
-                let chosen = ranges.iter().cloned().flatten().map(|row| row as u32);
-                array = take(&array, &UInt32Array::from_iter_values(chosen), None)?;
-            }
+            let array = only_rows(builder.finish(all)?, rows)?;
             arrays.push((Arc::new(self.schema().field(Column::RestOf(hash), &[])), array));
         }
         Ok((arrays, bytes))
     }
 
     /// Reads `rows` of a binary column, and adds the fetched bytes to `bytes`.
-    async fn read_binary(
+    pub(super) async fn read_binary(
         &self,
         group: usize,
         column: Column,
@@ -97,7 +93,18 @@ impl BlockReader {
     }
 }
 
-fn is_among(row: usize, rows: Rows<'_>) -> bool {
-    let Rows::Only(ranges) = rows else { return true };
+/// Returns the `rows` of a column that has all rows of its row group.
+pub(super) fn only_rows(array: ArrayRef, rows: Rows<'_>) -> Result<ArrayRef> {
+    let Rows::Only(ranges) = rows else { return Ok(array) };
+    let chosen = ranges.iter().cloned().flatten().map(|row| row as u32);
+    Ok(take(&array, &UInt32Array::from_iter_values(chosen), None)?)
+}
+
+pub(super) fn is_among(row: usize, rows: Rows<'_>) -> bool {
+    let ranges = match rows {
+        Rows::All => return true,
+        Rows::InPlace(wanted) => return row < wanted.len() && wanted.value(row),
+        Rows::Only(ranges) => ranges,
+    };
     ranges.get(ranges.partition_point(|it| it.end <= row)).is_some_and(|it| it.start <= row)
 }

@@ -134,7 +134,7 @@ impl FrameFields {
         all.add_intrinsics(frame)?;
         all.add_events(frame)?;
         all.add_attributes(frame, names, 0, None)?;
-        let links = frame.column(Column::Links).ok().and_then(|it| it.as_list_opt::<i32>());
+        let links = frame.whole_links()?.map(|(list, _)| list);
         for (scope, list) in [(1, frame.loaded_events()), (2, links)] {
             if let Some(list) = list.filter(|list| !list.values().is_empty()) {
                 all.add_attributes(frame, names, scope, Some(&owners_in(list)))?;
