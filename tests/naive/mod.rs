@@ -35,6 +35,7 @@ mod llm_calls;
 mod metrics;
 mod model;
 mod moving;
+mod nested_keys;
 mod parts;
 mod pipeline;
 mod processes;

@@ -7,7 +7,7 @@ use prost::Message;
 use skein_base::tenant::TenantId;
 use skein_blocks::open_block::OpenBlock;
 use skein_proto::otlp::resource::v1::Resource;
-use skein_source::stats::ScanMetrics;
+use skein_source::{MemorySource, stats::ScanMetrics};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
@@ -19,7 +19,7 @@ use skein_testkit::{
     random::{Random, seed},
     world::put_spans,
 };
-use skein_traceql::parse_span_filter;
+use skein_traceql::{AttributeScope, parse_span_filter};
 
 use super::*;
 use crate::{
@@ -188,4 +188,27 @@ async fn the_times_and_ids_of_one_trace_cost_a_fraction_of_their_columns() {
     }
     let [all, one] = [of_all, of_trace].map(|metrics| metrics.snapshot().bytes);
     assert!(one * 5 < all, "{one} of {all} bytes");
+}
+
+#[tokio::test]
+async fn reading_link_attributes_fails_while_only_ids_are_loaded() {
+    let mut builder = SpanBuilder::default();
+    let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+    builder.begin_span();
+    builder.link([1; 16], [1; 8], |_| {});
+    builder.finish_span(resource, scope, &SpanFields::default());
+    let source: SourceRef = Arc::new(MemorySource::new(builder.snapshot()));
+    let mut frame = Frame::new(source, 0, None, &unlimited_pool());
+    let (rows, scope) = (BooleanBuffer::new_set(1), AttributeScope::Link);
+    for column in [Column::LinkIds, Column::Links] {
+        let needs = ColumnNeeds { columns: vec![column], events: Vec::new() };
+        frame.load(&needs, &ScanMetrics::default()).await.unwrap();
+        let succeeded = [
+            frame.whole_links().is_ok(),
+            frame.nested_keys(&rows).is_ok(),
+            frame.visit_nested_attributes(scope, &rows, |_, _| Ok(())).is_ok(),
+            frame.vector(&FieldRef::Attribute { scope, name: "key".to_owned() }).is_ok(),
+        ];
+        assert_eq!(succeeded, [column == Column::Links; 4]);
+    }
 }

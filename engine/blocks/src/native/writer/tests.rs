@@ -160,3 +160,12 @@ fn the_index_names_the_row_group_of_a_rare_key() {
         assert_eq!(groups, [false, true, false, false]);
     }
 }
+
+#[tokio::test]
+async fn only_events_and_links_with_many_keys_are_copied_by_key() {
+    for (keys, expected) in [(60_u64, &NestedScope::ALL[..0]), (64, &NestedScope::ALL[..])] {
+        let mut builder = SpanBuilder::default();
+        (1..=keys).for_each(|number| add_trace(&mut builder, number, &format!("key{number}")));
+        assert_eq!(opened(builder).await.schema().nested_by_key, expected);
+    }
+}
