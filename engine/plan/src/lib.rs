@@ -51,6 +51,7 @@ use datafusion::{
 
 pub mod analysis;
 mod compare_hints;
+pub mod compare_passes;
 pub mod deadline;
 mod distinct_traces;
 mod key_holders;

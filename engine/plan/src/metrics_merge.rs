@@ -17,7 +17,12 @@ use skein_base::{
     time::intervals::Intervals,
 };
 use skein_query::progress::{ProgressTimer, reached, with_reached};
-use skein_series::{batch, cells::CellKind, compare::budget::fit_sum, partial::Partial};
+use skein_series::{
+    batch,
+    cells::CellKind,
+    compare::budget::{ReturnedAttributes, fit_sum},
+    partial::Partial,
+};
 use skein_source::{set::ScanUnit, stats::ScanMetrics};
 use skein_traceql::MetricsFunction;
 
@@ -264,7 +269,7 @@ impl ExecutionPlan for MetricsMergeExec {
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         // The batches of `compare()` are large.
         let ahead = if self.kind == CellKind::Values { 1 } else { BATCHES_AHEAD };
-        let merging = Merging {
+        let mut merging = Merging {
             pool: pool_of(&context),
             input: self.input.clone(),
             timer: timer_of(&context),
@@ -279,6 +284,9 @@ impl ExecutionPlan for MetricsMergeExec {
             metrics: self.metrics.clone(),
             ended: false,
         };
+        if let Some(returned) = context.session_config().get_extension::<ReturnedAttributes>() {
+            returned.omit_from(&mut merging.all)?;
+        }
         let batches = stream::try_unfold(merging, |mut merging| async move {
             Ok(merging.next().await?.map(|batch| (batch, merging)))
         });

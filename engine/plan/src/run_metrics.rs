@@ -171,7 +171,7 @@ pub async fn run_operands(
             stats = stats.plus_of_same_blocks(&runner.cost(&plan));
         }
         last.map_or(Ok(()), |it| sum.merge_batch(&it))?;
-        omitted_attributes += fit_answer(&mut sum, &function, request, &pool);
+        omitted_attributes += fit_answer(&mut sum, &function, &pool);
         let series = evaluate::finish_partial(&query, &function, request, &detail, sum, &values)?;
         operands.insert(key, series);
     }
@@ -239,12 +239,28 @@ pub fn plan_over(
 /// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan. The
 /// statistics leave out those of `sources`, which several queries may share.
 pub async fn metrics_over(
-    mut sources: Arc<SourceSet>,
+    sources: Arc<SourceSet>,
     request: &MetricsRequest,
     progress: Option<&Progress<MetricsResult>>,
     partitions: usize,
     context: &Arc<TaskContext>,
 ) -> Result<FoundSeries> {
+    let (sources, pool) = (merging_least(sources, request, context).await?, pool_of(context));
+    let opened = sources.sources().await?;
+    let plan = plan_over(&sources, opened, request, partitions)?;
+    // Progress holds memory of its own: its series exist beside those of the plan.
+    let reserved = || Reservation::new("partial series", &pool);
+    let reporting = progress.map(|progress| MetricsProgress::new(progress, request, reserved()));
+    let paced = reporting.as_ref().zip(progress.map(Progress::pace));
+    run_operands(plan, request, paced, &InProcess { context, sources: opened }).await
+}
+
+/// Returns `sources` as a set that merges only what `request` needs.
+pub(crate) async fn merging_least(
+    mut sources: Arc<SourceSet>,
+    request: &MetricsRequest,
+    context: &TaskContext,
+) -> Result<Arc<SourceSet>> {
     let (query, detail) = evaluate::parse_request(request)?;
     let (seconds, pool) = (seconds_of(Some(request.intervals.window())), pool_of(context));
     if counts_single_spans(&query, &detail) {
@@ -253,13 +269,7 @@ pub async fn metrics_over(
     } else if compares_single_spans(&query) {
         sources = sources.with_trees_apart(seconds, &pool).await?;
     }
-    let opened = sources.sources().await?;
-    let plan = plan_over(&sources, opened, request, partitions)?;
-    // Progress holds memory of its own: its series exist beside those of the plan.
-    let reserved = || Reservation::new("partial series", &pool);
-    let reporting = progress.map(|progress| MetricsProgress::new(progress, request, reserved()));
-    let paced = reporting.as_ref().zip(progress.map(Progress::pace));
-    run_operands(plan, request, paced, &InProcess { context, sources: opened }).await
+    Ok(sources)
 }
 
 /// Counts the row groups of `sources`.

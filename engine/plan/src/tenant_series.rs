@@ -97,7 +97,7 @@ pub fn sum_of_tenants<'a>(
         let stats = add_up(readings, &mut sums, &pool, progress).await?;
         let (mut finished, mut omitted_attributes) = (Operands::new(), 0);
         for ((key, (_, function)), mut sum) in operands.into_iter().zip(sums) {
-            omitted_attributes += fit_answer(&mut sum, function, request, &pool);
+            omitted_attributes += fit_answer(&mut sum, function, &pool);
             let series = evaluate::finish_partial(&query, function, request, &detail, sum, &held)?;
             finished.insert(key, series);
         }

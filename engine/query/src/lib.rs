@@ -155,8 +155,7 @@ pub struct MetricsRequest {
     pub query: String,
     /// The intervals of its samples.
     pub intervals: Intervals,
-    /// The most series to return. 0 means no limit. With `usize::MAX`, not even the answer of
-    /// `compare()` is reduced to fit into memory.
+    /// The most series to return. 0 means no limit.
     pub max_series: usize,
     /// The most exemplars to return. The frontend has applied the hints of the query already.
     pub exemplars: u32,

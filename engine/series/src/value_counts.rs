@@ -278,7 +278,7 @@ impl ValueCounts {
     }
 
     /// Returns the counts ordered by series, with a counting sort.
-    fn counts_by_series(&self) -> Vec<Count> {
+    pub(crate) fn counts_by_series(&self) -> Vec<Count> {
         let mut next = vec![0; self.series_bound() + 1];
         self.counts.iter().for_each(|count| next[count.series.number() + 1] += 1);
         (1..next.len()).for_each(|series| next[series] += next[series - 1]);

@@ -18,18 +18,17 @@ use datafusion::{
         execution_plan::EmissionType, stream::RecordBatchStreamAdapter,
     },
 };
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::Stopwatch,
     error::{Error, Result},
-    memory::{Pool, Reservation},
     time::intervals::Intervals,
 };
 use skein_proto::otlp::common::v1::{KeyValue, any_value::Value as OtlpValue};
 use skein_query::MetricsRequest;
 use skein_series::{
-    compare::META_TYPE,
+    compare::{META_TYPE, budget::ReturnedAttributes},
     evaluate,
     result::{BOUND, Series, label_text},
 };
@@ -38,7 +37,7 @@ use skein_traceql::{MetricsExpr, MetricsFunction, OverTime};
 
 use super::columns::SqlType;
 use skein_plan::{
-    memory::pool_of,
+    compare_passes::{Pass, compare_pass},
     node::{counted_node, leaf_node},
     properties,
     run_metrics::{FoundSeries, metrics_over},
@@ -244,31 +243,31 @@ impl SqlMetrics {
         Arc::new(Schema::new(self.columns.iter().map(MetricsColumn::field).collect::<Vec<_>>()))
     }
 
-    /// Runs the query and returns all samples in one batch.
-    async fn run(
-        &self,
-        schema: SchemaRef,
-        context: Arc<TaskContext>,
-        metrics: &ScanMetrics,
-        pool: &Pool,
-    ) -> Result<RecordBatch> {
-        let watch = Stopwatch::start();
-        let request =
-            MetricsRequest { max_series: usize::MAX, ..MetricsRequest::clone(&self.request) };
-        let FoundSeries { mut series, stats, omitted_attributes, memory: _series_memory, .. } =
-            metrics_over(self.sources.clone(), &request, None, self.partitions, &context).await?;
-        metrics.add(&stats);
-        // The warnings of a statement are sent before it runs.
-        if omitted_attributes > 0 {
-            return Err(Error::exhausted(
-                "compare() has too many attributes for query_frontend.max_memory_bytes: \
-                 use a longer step or a stricter filter",
-            ));
+    /// Runs the query. Only `compare()` can need several passes.
+    async fn pass(&self, returned: ReturnedAttributes, context: &Arc<TaskContext>) -> Result<Pass> {
+        let (sources, (query, _)) = (self.sources.clone(), evaluate::parse_request(&self.request)?);
+        if matches!(query, MetricsExpr::Pipeline { function: MetricsFunction::Compare { .. }, .. })
+        {
+            return compare_pass(sources, &self.request, returned, self.partitions, context)
+                .boxed()
+                .await;
         }
+        let FoundSeries { mut series, stats, memory, .. } =
+            metrics_over(sources, &self.request, None, self.partitions, context).await?;
         for column in &self.columns {
             if let MetricsColumn::Label(key) = column {
                 show_types(&mut series, key);
             }
+        }
+        Ok(Pass { series: Box::new(series.into_iter().map(Ok)), memory, stats, next: None })
+    }
+
+    /// Returns the samples of as many further series of `pass` as fit into `rows`, but at least of one.
+    fn next_batch(&self, pass: &mut Pass, rows: usize) -> Result<Option<RecordBatch>> {
+        let count = (rows / self.request.intervals.count().max(1)).max(1);
+        let series = pass.series.by_ref().take(count).collect::<Result<Vec<Series>>>()?;
+        if series.is_empty() {
+            return Ok(None);
         }
         let points = series.iter().flat_map(|series| {
             series.values.iter().enumerate().map(move |(interval, &value)| Sample {
@@ -277,12 +276,7 @@ impl SqlMetrics {
                 value,
             })
         });
-        let points = points.filter(|sample| !sample.value.is_nan());
-        let memory = Reservation::new("samples of a metrics query", pool);
-        // The widest value of a column is a view.
-        let row_bytes = size_of::<Sample<'_>>() + self.columns.len() * size_of::<u128>();
-        memory.grow(points.clone().count() * row_bytes)?;
-        let samples: Vec<Sample<'_>> = points.collect();
+        let samples: Vec<Sample<'_>> = points.filter(|sample| !sample.value.is_nan()).collect();
         let arrays = self
             .columns
             .iter()
@@ -290,10 +284,8 @@ impl SqlMetrics {
             .collect::<Result<_>>()?;
         // `count(*)` asks for no column, and only for the number of rows.
         let options = RecordBatchOptions::new().with_row_count(Some(samples.len()));
-        let batch = RecordBatch::try_new_with_options(schema, arrays, &options)?;
-        metrics.output(batch.num_rows());
-        metrics.busy(watch.elapsed());
-        memory.attach(batch)
+        let batch = RecordBatch::try_new_with_options(self.schema(), arrays, &options)?;
+        pass.memory.another().attach(batch).map(Some)
     }
 }
 
@@ -326,7 +318,7 @@ impl TableProvider for SqlMetrics {
 /// Runs a [`SqlMetrics`].
 ///
 /// **Shape**: one partition with one row per point of each series. Series are in the order of the
-/// API, points in order of time.
+/// API, but those of `compare()` are grouped by attribute. Points are in order of time.
 #[derive(Debug)]
 pub struct SqlMetricsExec {
     asked: Arc<SqlMetrics>,
@@ -371,19 +363,32 @@ impl ExecutionPlan for SqlMetricsExec {
         _: usize,
         context: Arc<TaskContext>,
     ) -> DataFusionResult<SendableRecordBatchStream> {
-        let (asked, schema, metrics) =
-            (self.asked.clone(), self.schema.clone(), self.metrics.clone());
-        let (pool, batch_size) = (pool_of(&context), context.session_config().batch_size().max(1));
-        let batches =
-            stream::once(async move { asked.run(schema, context, &metrics, &pool).await })
-                .map_ok(move |batch| {
-                    stream::iter(
-                        super::scan::slices(Some(batch), batch_size)
-                            .map(Ok::<_, skein_base::error::Error>),
-                    )
-                })
-                .try_flatten()
-                .map(|batch: Result<RecordBatch>| Ok(batch?));
+        let batch_size = context.session_config().batch_size().max(1);
+        let (asked, metrics) = (self.asked.clone(), self.metrics.clone());
+        let passes = stream::try_unfold(Some(ReturnedAttributes::default()), move |returned| {
+            let (asked, context, metrics) = (asked.clone(), context.clone(), metrics.clone());
+            async move {
+                let Some(returned) = returned else { return Ok::<_, Error>(None) };
+                let watch = Stopwatch::start();
+                let mut pass = asked.pass(returned, &context).await?;
+                metrics.add(&pass.stats);
+                metrics.busy(watch.elapsed());
+                let next = pass.next.take();
+                let batches =
+                    std::iter::from_fn(move || asked.next_batch(&mut pass, batch_size).transpose());
+                Ok(Some((stream::iter(batches).boxed(), next)))
+            }
+        });
+        let metrics = self.metrics.clone();
+        let sliced = move |batch: RecordBatch| {
+            metrics.output(batch.num_rows());
+            stream::iter(super::scan::slices(Some(batch), batch_size).map(Ok::<_, Error>))
+        };
+        let batches = passes
+            .try_flatten()
+            .map_ok(sliced)
+            .try_flatten()
+            .map(|batch: Result<RecordBatch>| Ok(batch?));
         let batches = self.metrics.store.count_stream(batches);
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), batches)))
     }

@@ -56,7 +56,7 @@ pub fn series_of(
         let attribute = Attribute::new(&counts, intervals);
         out.extend(attribute.series_of_values(&name, top_n, memory)?);
         for (selected, totals) in [false, true].into_iter().zip(&attribute.totals) {
-            if totals.iter().any(|&spans| spans > Weight::default()) {
+            if has_spans(totals) {
                 memory.grow(answer_bytes(intervals, name.len()))?;
                 let lists = examples.remove(&(name.clone(), selected));
                 let exemplars = lists.map(|it| attribute.exemplars(selected, it, exemplars_max));
@@ -66,6 +66,65 @@ pub fn series_of(
         }
     }
     Ok(out)
+}
+
+/// Returns the series of [`series_of`] without exemplars, and makes each on demand. So `memory` holds only
+/// the counts that exist, and no value for every series and step. Errors: `Internal`, `Exhausted`.
+pub fn lazy_series_of(
+    partial: Partial,
+    top_n: usize,
+    memory: &Reservation,
+) -> Result<impl Iterator<Item = Result<Series>> + use<>> {
+    let (intervals, bytes) = (partial.intervals(), partial.reserved_bytes());
+    let mut attributes = BTreeMap::new();
+    for (labels, cells) in partial.into_series()? {
+        if let ([attribute], Cells::Values(counts)) = (labels.as_slice(), cells)
+            && !counts.is_omitted()
+        {
+            attributes.insert(attribute.key.clone(), counts);
+        }
+    }
+    memory.grow(bytes)?;
+    Ok(attributes
+        .into_iter()
+        .flat_map(move |(name, counts)| lazy_series(&name, &counts, intervals, top_n)))
+}
+
+fn lazy_series(
+    name: &str,
+    counts: &ValueCounts,
+    intervals: usize,
+    top_n: usize,
+) -> impl Iterator<Item = Result<Series>> + use<> {
+    let (attribute, sorted) = (Attribute::new(counts, intervals), counts.counts_by_series());
+    let shown = attribute.shown(top_n).into_iter();
+    let shown: Vec<_> = shown.map(|(value, own)| (labels_of(name, value, own), own)).collect();
+    let groups = [false, true].into_iter().zip(&attribute.totals);
+    let totals: Vec<Result<Series>> = groups
+        .filter(|(_, totals)| has_spans(totals))
+        .map(|(selected, totals)| Ok(series(labels_of_total(selected, name), totals)))
+        .collect();
+    let of_value = move |(labels, own): (Result<Labels>, ValueSeries)| -> Result<Series> {
+        let first = sorted.partition_point(|it| it.series.number() < own.number());
+        let mut sums = vec![Weight::default(); intervals];
+        for &Count { spans, interval, .. } in
+            sorted[first..].iter().take_while(|it| it.series == own)
+        {
+            sums[interval as usize] += spans;
+        }
+        Ok(series(labels?, &sums))
+    };
+    shown.into_iter().map(of_value).chain(totals)
+}
+
+fn has_spans(totals: &[Weight]) -> bool {
+    totals.iter().any(|&spans| spans > Weight::default())
+}
+
+fn labels_of(name: &str, value: &[u8], series: ValueSeries) -> Result<Labels> {
+    let value =
+        AnyValue::decode(value).map_err(|e| Error::internal("reading a label").with_source(e))?;
+    Ok(labels_of_value(series.is_selected(), name, value))
 }
 
 fn series(labels: Labels, spans: &[Weight]) -> Series {
@@ -105,7 +164,7 @@ impl<'a> Attribute<'a> {
         top_n: usize,
         memory: &Reservation,
     ) -> Result<Vec<Series>> {
-        let shown = [false, true].map(|selected| self.most_frequent(selected, top_n)).concat();
+        let shown = self.shown(top_n);
         let intervals = self.totals[0].len();
         let bytes =
             shown.iter().map(|(value, _)| answer_bytes(intervals, name.len() + value.len()));
@@ -121,11 +180,13 @@ impl<'a> Attribute<'a> {
             }
         }
         let of_value = |(value, own): (&[u8], ValueSeries)| {
-            let value = AnyValue::decode(value)
-                .map_err(|e| Error::internal("reading a label").with_source(e))?;
-            Ok(series(labels_of_value(own.is_selected(), name, value), &by_interval[own.number()]))
+            Ok(series(labels_of(name, value, own)?, &by_interval[own.number()]))
         };
         shown.into_iter().map(of_value).collect()
+    }
+
+    fn shown(&self, top_n: usize) -> Vec<(&'a [u8], ValueSeries)> {
+        [false, true].map(|selected| self.most_frequent(selected, top_n)).concat()
     }
 
     /// Returns the `top_n` values of a group that have the most spans. If two values have the same

@@ -3,11 +3,17 @@
 //! Beyond a budget, whole attributes are **omitted**, first those that the smallest fractions of the
 //! two groups have. An omitted attribute stays so in every sum, so all others have exact counts.
 //! Partitions omit nothing: they send their counts early. So cached series are always complete.
+//! SQL counts the omitted attributes in further passes, see [`ReturnedAttributes`].
 
-use skein_base::{error::Result, memory::Pool};
-use skein_query::MetricsRequest;
+use std::sync::Arc;
+
+use skein_base::{
+    error::{Error, Result},
+    memory::Pool,
+};
 use skein_traceql::MetricsFunction;
 
+use super::labels::counts_of;
 use crate::{cells::CellKind, partial::Partial, result::answer_bytes, value_counts::ValueCounts};
 
 /// The fractions of query memory for the counts of all partitions, for their sum, for what remains
@@ -46,18 +52,11 @@ pub fn fit_sum(sum: &mut Partial, pool: &Pool) -> Result<()> {
 
 /// Omits the attributes of a complete `sum` for which the answer has no room. Returns the number of
 /// all omitted ones, which is 0 for other functions.
-pub fn fit_answer(
-    sum: &mut Partial,
-    function: &MetricsFunction,
-    request: &MetricsRequest,
-    pool: &Pool,
-) -> usize {
+pub fn fit_answer(sum: &mut Partial, function: &MetricsFunction, pool: &Pool) -> usize {
     let MetricsFunction::Compare { top_n, .. } = function else { return 0 };
     let (top_n, intervals) = (usize::try_from(*top_n).unwrap_or(usize::MAX), sum.intervals());
     let mut attributes = sum.attributes();
-    let room =
-        if request.max_series == usize::MAX { usize::MAX } else { budget(pool, ANSWER_DIVISOR) };
-    fit(&mut attributes, room, |key, counts| {
+    fit(&mut attributes, budget(pool, ANSWER_DIVISOR), |key, counts| {
         let of_group = |selected: bool| {
             let values = counts.values(selected).count();
             let text_bytes: usize = counts.values(selected).map(|it| it.0.len()).sum();
@@ -68,6 +67,36 @@ pub fn fit_answer(
         of_group(false) + of_group(true)
     });
     attributes.iter().filter(|it| it.1.is_omitted()).count()
+}
+
+/// The encoded labels of the attributes that earlier passes over the same spans have returned.
+#[derive(Debug, Clone, Default)]
+pub struct ReturnedAttributes(Vec<Arc<[u8]>>);
+
+impl ReturnedAttributes {
+    /// Omits them from the `sum` of a new pass, which leaves its budget to the others. Errors: `Exhausted`.
+    pub fn omit_from(&self, sum: &mut Partial) -> Result<()> {
+        for key in &self.0 {
+            let place = sum.place_of_key(key)?;
+            counts_of(sum, place)?.omit();
+        }
+        Ok(())
+    }
+
+    /// Adds the attributes that the complete `sum` of a pass has counted. Returns true if others remain.
+    /// Errors: `Exhausted` if none of them fitted.
+    pub fn add(&mut self, sum: &mut Partial) -> Result<bool> {
+        let (all, before) = (sum.attributes(), self.0.len());
+        self.0.extend(all.iter().filter(|it| !it.1.is_omitted()).map(|it| Arc::from(it.0)));
+        let has_more = self.0.len() < all.len();
+        if has_more && self.0.len() == before {
+            return Err(Error::exhausted(
+                "an attribute of compare() has too many values and steps for \
+                 query_frontend.max_memory_bytes: use a longer step or a stricter filter",
+            ));
+        }
+        Ok(has_more)
+    }
 }
 
 /// Omits `attributes` until the others take at most `room` of the bytes that `bytes_of` measures.
