@@ -140,7 +140,7 @@ pub struct SourceSet {
     numbered: Mutex<Vec<Arc<BlockMeta>>>,
     /// If this set is a scan batch: the number of its first block in the whole set, and its blocks.
     scan_batch: (usize, Vec<ChosenBlock>),
-    /// True if planning has ruled out split traces that the plan does not merge.
+    /// True if planning has ruled out split traces that the plan does not merge, except `oversized`.
     pub has_whole_traces: bool,
     /// The split traces in the time range that are too large to merge.
     pub oversized: TraceIds,

@@ -10,6 +10,8 @@
 //!     SqlScanExec
 //!     SqlScanExec
 //! ```
+//!
+//! Oversized traces lie in many row groups. The original operator runs over only these, in a union.
 
 mod scan;
 
@@ -20,7 +22,7 @@ use datafusion::{
     common::{
         JoinSide, JoinType, Result,
         config::ConfigOptions,
-        tree_node::{Transformed, TransformedResult, TreeNode},
+        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
     },
     physical_expr::{
         PhysicalExpr,
@@ -33,10 +35,13 @@ use datafusion::{
         filter::FilterExec,
         joins::{HashJoinExec, PartitionMode, utils::build_join_schema},
         projection::ProjectionExec,
+        union::UnionExec,
     },
 };
 use skein_eval::needs::FieldLevel;
 use skein_plan::scan::SourceScanExec;
+use skein_source::scan_plan::TraceIds;
+use skein_spans::TraceId;
 
 use self::scan::{Input, InputExec, PerTraceScan};
 use crate::{
@@ -75,13 +80,43 @@ impl PhysicalOptimizerRule for PerTrace {
             {
                 return Ok(Transformed::no(node));
             }
+            let may_have_rows =
+                |id: &TraceId| local.inputs.iter().all(|it| !it.is_required || reads(&it.scan, id));
+            let oversized: TraceIds =
+                sources.oversized.iter().copied().filter(may_have_rows).collect();
             let plan = GroupByCodes.optimize(local.plan, config)?;
-            let work = PerTraceScan { sources, plan, inputs: local.inputs };
-            let scan = SourceScanExec::new(work, config.execution.target_partitions);
-            Ok(Transformed::yes(Arc::new(scan) as Plan))
+            let work =
+                PerTraceScan { sources, plan, inputs: local.inputs, skipped: oversized.clone() };
+            let mut plan: Plan =
+                Arc::new(SourceScanExec::new(work, config.execution.target_partitions));
+            if !oversized.is_empty() {
+                plan = UnionExec::try_new(vec![plan, over_traces(node, &oversized)?])?;
+            }
+            Ok(Transformed::new(plan, true, TreeNodeRecursion::Jump))
         };
         plan.transform_down(replace).data()
     }
+}
+
+fn reads(scan: &SqlScan, trace: &TraceId) -> bool {
+    scan.bounds.traces.as_ref().is_none_or(|wanted| wanted.contains(trace))
+}
+
+/// Restricts all scans of `plan` to `traces`.
+fn over_traces(plan: Plan, traces: &[TraceId]) -> Result<Plan> {
+    let restrict = |node: Plan| -> Result<Transformed<Plan>> {
+        if let Some(leaf) = node.downcast_ref::<SourceScanExec>()
+            && let Some(scan) = leaf.work::<SqlScan>()
+        {
+            let mut own = scan.clone();
+            own.bounds.traces = Some(traces.iter().copied().filter(|id| reads(scan, id)).collect());
+            return Ok(Transformed::yes(
+                Arc::new(SourceScanExec::new(own, leaf.partitions())) as Plan
+            ));
+        }
+        Ok(Transformed::no(node))
+    };
+    plan.transform_up(restrict).data()
 }
 
 /// A plan whose result is the union of its results over each row group.

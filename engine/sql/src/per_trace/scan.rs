@@ -34,6 +34,7 @@ use skein_query::ScanStats;
 use skein_source::{
     SourceRef,
     indexed::Required,
+    scan_plan::TraceIds,
     set::{ScanUnit, SourceSet},
     stats::ScanMetrics,
 };
@@ -66,6 +67,8 @@ pub(super) struct PerTraceScan {
     /// Has one [`InputExec`] per input, in the same order.
     pub(super) plan: Plan,
     pub(super) inputs: Vec<Input>,
+    /// The traces that lie in several row groups, ascending.
+    pub(super) skipped: TraceIds,
 }
 
 impl PerTraceScan {
@@ -85,9 +88,13 @@ impl PerTraceScan {
             let later = ScanMetrics::default();
             let metrics = if rows.is_empty() { &*partition.metrics } else { &later };
             let batch = if input.is_distinct {
-                input.scan.traces_in_group(unit, metrics, partition.pool()).boxed().await?
+                input
+                    .scan
+                    .traces_in_group(unit, &self.skipped, metrics, partition.pool())
+                    .boxed()
+                    .await?
             } else {
-                input.scan.rows_in_group(unit, metrics, partition.pool()).await?
+                input.scan.rows_in_group(unit, &self.skipped, metrics, partition.pool()).await?
             };
             let ScanStats { bytes, reads, .. } = later.snapshot();
             partition.metrics.add(&ScanStats { bytes, reads, ..ScanStats::default() });
@@ -144,7 +151,7 @@ impl ScanWork for PerTraceScan {
     fn over(&self, sources: Arc<SourceSet>) -> Arc<dyn ScanWork> {
         let mut inputs = self.inputs.clone();
         inputs.iter_mut().for_each(|input| input.scan.sources = sources.clone());
-        Arc::new(Self { sources, plan: self.plan.clone(), inputs })
+        Arc::new(Self { sources, plan: self.plan.clone(), inputs, skipped: self.skipped.clone() })
     }
 
     fn required(&self) -> Required {

@@ -52,7 +52,7 @@ use skein_source::{
     set::{ScanUnit, SourceSet},
     stats::{Pruned, ScanMetrics},
 };
-use skein_spans::schema::Column;
+use skein_spans::{TraceId, schema::Column};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Pipeline};
 
 use self::filtering::{load, needs_of};
@@ -203,7 +203,8 @@ impl SqlScan {
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Option<(Frame, BooleanBuffer)>> {
-        let wanted = self.wanted_rows(&source, unit.group);
+        let wanted =
+            self.bounds.traces.as_ref().map(|ids| rows_of_traces(ids, &source, unit.group));
         if wanted.as_ref().is_some_and(Vec::is_empty) {
             return Ok(None);
         }
@@ -248,35 +249,6 @@ impl SqlScan {
         let tested = tested.flat_map(|condition| condition.expression().columns());
         tested.chain(&self.columns).for_each(|column| column.add_needs(&mut needs, source));
         needs
-    }
-
-    /// Returns the rows of the wanted traces in row group `group`, or None if all traces are
-    /// wanted.
-    fn wanted_rows(&self, source: &SourceRef, group: usize) -> Option<Vec<Range<usize>>> {
-        let rows = source.row_groups()[group];
-        let own = rows.first_row as usize..(rows.first_row + rows.rows) as usize;
-        let of_trace = |id: &skein_spans::TraceId| {
-            source
-                .traces()
-                .rows_of(u128::from_be_bytes(id.0))
-                .filter(|rows| own.contains(&rows.start))
-        };
-        let ids = self.bounds.traces.as_ref()?;
-        // Links name more traces than a row group has. Then it is faster to look up its traces.
-        let here = source.traces().traces_in(own.clone());
-        let mut wanted: Vec<Range<usize>> =
-            match here.filter(|here| here.ends.len() < ids.len() && ids.is_sorted()) {
-                Some(here) => (0..here.ends.len())
-                    .map(|at| skein_spans::TraceId(here.id(at).to_be_bytes()))
-                    .filter(|id| ids.binary_search(id).is_ok())
-                    .filter_map(|id| of_trace(&id))
-                    .collect(),
-                None => ids.iter().filter_map(of_trace).collect(),
-            };
-        wanted.iter_mut().for_each(|rows| *rows = rows.start - own.start..rows.end - own.start);
-        wanted.sort_unstable_by_key(|rows| rows.start);
-        wanted.dedup();
-        Some(wanted)
     }
 
     /// Selects the rows of the result from `kept`. `active` has all spans of the traces to look at.
@@ -410,6 +382,30 @@ async fn matches_of(
     let found = pipeline.run(frame, group, active, usize::MAX, metrics).await?;
     metrics.traces(found.len() as u64);
     Ok(found)
+}
+
+/// Returns the ascending rows that the traces `ids` have in row group `group`.
+fn rows_of_traces(ids: &[TraceId], source: &SourceRef, group: usize) -> Vec<Range<usize>> {
+    let rows = source.row_groups()[group];
+    let own = rows.first_row as usize..(rows.first_row + rows.rows) as usize;
+    let of_trace = |id: &TraceId| {
+        source.traces().rows_of(u128::from_be_bytes(id.0)).filter(|rows| own.contains(&rows.start))
+    };
+    // Links name more traces than a row group has. Then it is faster to look up its traces.
+    let here = source.traces().traces_in(own.clone());
+    let mut wanted: Vec<Range<usize>> =
+        match here.filter(|here| here.ends.len() < ids.len() && ids.is_sorted()) {
+            Some(here) => (0..here.ends.len())
+                .map(|at| TraceId(here.id(at).to_be_bytes()))
+                .filter(|id| ids.binary_search(id).is_ok())
+                .filter_map(|id| of_trace(&id))
+                .collect(),
+            None => ids.iter().filter_map(of_trace).collect(),
+        };
+    wanted.iter_mut().for_each(|rows| *rows = rows.start - own.start..rows.end - own.start);
+    wanted.sort_unstable_by_key(|rows| rows.start);
+    wanted.dedup();
+    wanted
 }
 
 fn bits_of(ranges: &[Range<usize>], length: usize) -> BooleanBuffer {

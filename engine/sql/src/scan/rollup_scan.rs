@@ -241,7 +241,7 @@ impl RollupScan {
         let (watch, metrics, pool) = (Stopwatch::start(), &*partition.metrics, partition.pool());
         let rows = match self.covered_in(unit) {
             Some(covered) => self.rows_outside(covered, unit, metrics, pool).boxed().await?,
-            None => self.spans.rows_in_group(unit, metrics, pool).boxed().await?,
+            None => self.spans.rows_in_group(unit, &[], metrics, pool).boxed().await?,
         };
         metrics.busy(watch.elapsed());
         let Some(rows) = rows else { return Ok(None) };

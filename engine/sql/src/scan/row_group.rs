@@ -7,22 +7,24 @@ use skein_source::{
     set::ScanUnit,
     stats::{Pruned, ScanMetrics},
 };
+use skein_spans::TraceId;
 
-use super::{SqlScan, filtering::load};
+use super::{SqlScan, bits_of, filtering::load, rows_of_traces};
 use crate::{
     columns::{Selection, schema_of},
     groups::Groups,
 };
 
 impl SqlScan {
-    /// Opens a row group and returns its [rows](Self::rows_in_frame).
+    /// Opens a row group and returns its [rows](Self::rows_in_frame), without the `skipped` traces.
     pub(crate) async fn rows_in_group(
         &self,
         unit: ScanUnit,
+        skipped: &[TraceId],
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Option<RecordBatch>> {
-        let Some((mut frame, active)) = self.open_group(unit, metrics, pool).await? else {
+        let Some((mut frame, active)) = self.open_group(unit, skipped, metrics, pool).await? else {
             return Ok(None);
         };
         self.rows_in_frame(&mut frame, unit.group, &active, metrics, pool).await
@@ -33,10 +35,11 @@ impl SqlScan {
     pub(crate) async fn traces_in_group(
         &self,
         unit: ScanUnit,
+        skipped: &[TraceId],
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Option<RecordBatch>> {
-        let Some((mut frame, active)) = self.open_group(unit, metrics, pool).await? else {
+        let Some((mut frame, active)) = self.open_group(unit, skipped, metrics, pool).await? else {
             return Ok(None);
         };
         let Some(spans) = self.load_passing(&mut frame, unit.group, &active, metrics).await? else {
@@ -53,6 +56,7 @@ impl SqlScan {
     async fn open_group(
         &self,
         unit: ScanUnit,
+        skipped: &[TraceId],
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Option<(Frame, BooleanBuffer)>> {
@@ -63,11 +67,17 @@ impl SqlScan {
             return Ok(None);
         }
         let expected = self.needs(&source, unit.group);
-        let opened = self.frame_of(source, unit, expected, metrics, pool).await?;
-        if opened.is_none() {
+        let skipped = rows_of_traces(skipped, &source, unit.group);
+        let Some((frame, mut active)) =
+            self.frame_of(source, unit, expected, metrics, pool).await?
+        else {
             metrics.pruned(Pruned::Columns, 1);
+            return Ok(None);
+        };
+        if !skipped.is_empty() {
+            active = &active & &!&bits_of(&skipped, frame.len());
         }
-        Ok(opened)
+        Ok(Some((frame, active)))
     }
 
     /// Returns the rows of the `active` traces, or None if there are none. Errors: those of the

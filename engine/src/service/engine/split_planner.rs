@@ -100,7 +100,7 @@ pub(super) struct SplitPlanner<'a> {
 pub(super) struct SplitFacts {
     /// The oversized traces in the time range.
     pub(super) oversized: TraceIds,
-    /// True if each trace is certainly read whole.
+    /// True if each other trace is certainly read whole.
     pub(super) has_whole_traces: bool,
     /// Keeps the indexed blocks of split traces open for the resolver.
     _holders: Vec<PartSource>,
@@ -185,8 +185,7 @@ impl SplitPlanner<'_> {
             .manifest
             .and_then(|it| IndexedPart::of(it, self.times.clone(), taken))
             .map(Arc::new);
-        let has_whole_traces =
-            evaluated != Evaluated::Spans && oversized.is_empty() && !self.may_miss_splits(plan);
+        let has_whole_traces = evaluated != Evaluated::Spans && !self.may_miss_splits(plan);
         Ok(SplitFacts { oversized: trace_ids(oversized), has_whole_traces, _holders: holders })
     }
 
