@@ -14,8 +14,12 @@ use skein_spans::BlockId;
 use crate::{manifest::Manifest, ranges::Ranges, segment::trace_digest};
 
 /// Bounds on the size of the manifest: the traces, and the ranges of each.
-const TRACES_MAX: usize = 256;
+const TRACES_MAX: usize = 4096;
 const RANGES_MAX: usize = 16;
+
+/// A trace that has not grown for this many blocks is idle. Idle traces stay only in a short record.
+const IDLE_BLOCKS: u64 = 256;
+const SHORT_TRACES_MAX: usize = 256;
 
 /// For some traces, the serials of blocks that have no visible row of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,8 +64,10 @@ impl Manifest {
             !renewed.contains(digest) && self.segments.iter().any(|it| it.serials.meets(serials))
         });
         earlier.sort_by_key(|(_, serials)| Reverse(serials.hull().map(|it| it.end)));
+        let recent = self.next_serial.saturating_sub(IDLE_BLOCKS)..u64::MAX;
+        let growing = traces.len() + earlier.partition_point(|it| it.1.overlaps(&recent));
         traces.extend(earlier);
-        traces.truncate(TRACES_MAX);
+        traces.truncate(growing.clamp(SHORT_TRACES_MAX, TRACES_MAX));
         traces.sort_by_key(|it| it.0);
         (!traces.is_empty()).then_some(VacatedBlocks { epoch: self.epoch, traces })
     }
@@ -69,7 +75,23 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::manifest::IndexSegment;
+
+    #[test]
+    fn a_thousand_traces_stay_until_they_are_idle() {
+        let (serials, mut manifest) = (Ranges::of([1]), Manifest::empty());
+        manifest.vacated =
+            manifest.vacated_with((0..1000).map(|id| (id, serials.clone())).collect());
+        manifest.segments.push(Arc::new(IndexSegment { serials, ..IndexSegment::default() }));
+        for (next_serial, expected) in [(IDLE_BLOCKS, 1000), (2 * IDLE_BLOCKS, SHORT_TRACES_MAX)] {
+            manifest.next_serial = next_serial;
+            manifest.vacated = manifest.vacated_with(Vec::new());
+            assert_eq!(manifest.vacated_traces().len(), expected);
+        }
+    }
 
     #[test]
     fn entries_add_up_and_end_with_a_repair() {
@@ -89,8 +111,8 @@ mod tests {
         let serials = Ranges::of((0..100).step_by(2).chain(200..300));
         let mut manifest = Manifest::empty();
         manifest.vacated =
-            manifest.vacated_with((0..300).map(|id| (id, serials.clone())).collect());
-        assert!((0..300).all(|id| manifest.has_vacated(id, 250) == (id < TRACES_MAX as u128)));
+            manifest.vacated_with((0..5000).map(|id| (id, serials.clone())).collect());
+        assert!((0..5000).all(|id| manifest.has_vacated(id, 250) == (id < TRACES_MAX as u128)));
         assert_eq!(manifest.vacated_by(0).map(|it| it.ranges().len()), Some(RANGES_MAX));
     }
 }

@@ -36,6 +36,8 @@ pub(super) type LiveIds<'a> = (LiveRef, &'a [u128]);
 #[derive(Debug)]
 pub(super) struct LookedUp {
     epoch: BlockId,
+    /// False if vacated blocks may be left out, which a provisional manifest needs.
+    is_provisional: bool,
     /// The blocks below this serial were asked.
     next_serial: u64,
     /// The traces of a head block at that time. None for a block, which never changes.
@@ -170,7 +172,9 @@ impl IndexLookup {
         let known = |&(id, _, block): &Unindexed<'_>| {
             let known = cache.look_up(&(id, block.is_some()));
             known.filter(|known| {
-                known.epoch == manifest.epoch && known.next_serial <= manifest.next_serial
+                known.epoch == manifest.epoch
+                    && (known.is_provisional || !manifest.is_provisional())
+                    && known.next_serial <= manifest.next_serial
             })
         };
         let known: Vec<Option<Arc<LookedUp>>> = sources.iter().map(known).collect();
@@ -201,7 +205,11 @@ impl IndexLookup {
         let ask = |from, traces| {
             copies_since(&self.segments, tenant, manifest, self.lookback_bytes, from, traces)
         };
-        let (new, old) = futures::try_join!(ask(0, &new), ask(from_serial, &old))?;
+        let (mut new, mut old) = futures::try_join!(ask(0, &new), ask(from_serial, &old))?;
+        // Otherwise each source would keep the whole past of each long-running trace.
+        for found in [&mut new, &mut old] {
+            found.candidates.retain(|&(id, serial)| !manifest.has_vacated(id, serial));
+        }
         let mut results = Vec::new();
         for (&(id, ids, block), known) in sources.iter().zip(known) {
             if let Some(known) = known.as_ref().filter(|known| is_current(known, ids)) {
@@ -216,6 +224,7 @@ impl IndexLookup {
             let own: BTreeSet<_> = all.filter(|(id, _)| ids.binary_search(id).is_ok()).collect();
             let result = Arc::new(LookedUp {
                 epoch: manifest.epoch,
+                is_provisional: manifest.is_provisional(),
                 next_serial: manifest.next_serial,
                 live_ids: block.is_none().then(|| ids.to_vec()),
                 candidates: own.into_iter().copied().collect(),
