@@ -84,6 +84,7 @@ pub use answers::{
     Origin, OriginType, Release, TimeSeries, Unit,
 };
 pub use history::{longest_window_read, windows_read};
+pub use sample::detection_keys;
 pub use scan::PAUSE_SECONDS_MAX;
 pub use selection::{comparable, differences};
 pub use skein_traceql::Kind;

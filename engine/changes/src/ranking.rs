@@ -139,7 +139,11 @@ fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, F
             }
         }
     }
-    facts.retain(|(_, fact), _| !matches!(fact, Fact::Name(name) if !names.contains(name)));
+    facts.retain(|(_, fact), _| match fact {
+        Fact::Name(name) => names.contains(name),
+        Fact::Attribute(id) => !spans.incomplete.contains(&spans.stored_key(*id)),
+        Fact::Failed => true,
+    });
     facts
 }
 

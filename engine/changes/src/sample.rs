@@ -295,7 +295,7 @@ async fn read_traces(
 }
 
 /// Returns the attributes that findings depend on. Only their evidence compares the others.
-fn detection_keys() -> Vec<Key<'static>> {
+pub fn detection_keys() -> Vec<Key<'static>> {
     let of_targets = crate::targets::naming_keys().map(|it| Key::Span(it.0));
     crate::labels::keys().into_iter().map(|it| it.1).chain(of_targets).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use skein_traceql::Kind;
 
 /// The id of a trace.
@@ -88,6 +88,8 @@ pub struct Spans {
     text_bytes: usize,
     downsampled: bool,
     pub(crate) lacks_attributes: bool,
+    /// See [`Spans::set_incomplete`].
+    pub(crate) incomplete: HashSet<StoredKey>,
 }
 
 /// A stored span. Texts are numbers for [`Spans::text`].
@@ -150,15 +152,19 @@ impl<T: Clone + Eq + std::hash::Hash> Numbered<T> {
 }
 
 impl Spans {
-    /// Returns the id of an attribute. Ids of a resource can be kept for all of its spans.
-    pub fn attribute(&mut self, key: Key<'_>, value: Value<'_>) -> AttributeId {
-        let key = match key {
+    fn store_key(&mut self, key: Key<'_>) -> StoredKey {
+        match key {
             Key::Span(name) => StoredKey::Span(self.number(name)),
             Key::Resource(name) => StoredKey::Resource(self.number(name)),
             Key::Event(name) => StoredKey::Event(self.number(name)),
             Key::EventName => StoredKey::EventName,
             Key::StatusMessage => StoredKey::StatusMessage,
-        };
+        }
+    }
+
+    /// Returns the id of an attribute. Ids of a resource can be kept for all of its spans.
+    pub fn attribute(&mut self, key: Key<'_>, value: Value<'_>) -> AttributeId {
+        let key = self.store_key(key);
         let value = match value {
             Value::Text(text) => {
                 StoredValue::Text(self.number(&text[..text.ceil_char_boundary(TEXT_BYTES_MAX)]))
@@ -204,6 +210,13 @@ impl Spans {
         self.lacks_attributes = true;
     }
 
+    /// Notes that some values of `key` were not read. It is then no evidence, because the spans whose
+    /// values were read would seem to differ from the others.
+    pub fn set_incomplete(&mut self, key: Key<'_>) {
+        let key = self.store_key(key);
+        self.incomplete.insert(key);
+    }
+
     /// Returns whether these are only some of the traces that were asked for.
     pub fn is_downsampled(&self) -> bool {
         self.downsampled
@@ -232,6 +245,7 @@ impl Spans {
 
     /// Adds the spans of `other` whose trace passes `keep`.
     pub(crate) fn append(&mut self, other: &Self, keep: impl Fn(&TraceId) -> bool) {
+        other.incomplete.iter().for_each(|&key| self.set_incomplete(other.key_of(key)));
         let mut known = vec![None; other.attributes.items.len()];
         let mut attributes = Vec::new();
         for row in other.rows.iter().filter(|row| keep(&row.trace_id)) {
@@ -297,7 +311,11 @@ impl Spans {
     }
 
     pub(crate) fn key(&self, id: AttributeId) -> Key<'_> {
-        match self.stored_key(id) {
+        self.key_of(self.stored_key(id))
+    }
+
+    fn key_of(&self, key: StoredKey) -> Key<'_> {
+        match key {
             StoredKey::Span(name) => Key::Span(self.text(name)),
             StoredKey::Resource(name) => Key::Resource(self.text(name)),
             StoredKey::Event(name) => Key::Event(self.text(name)),

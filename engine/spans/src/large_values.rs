@@ -60,6 +60,11 @@ impl LargeValues {
         found.map_or(0, |at| u64::from(self.0[at][1]) << 10)
     }
 
+    /// Returns the size for all listed traces.
+    pub fn bytes(&self) -> u64 {
+        self.0.iter().map(|entry| u64::from(entry[1]) << 10).sum()
+    }
+
     /// Returns true if no trace is listed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,17 +1,18 @@
 //! Reads span attributes straight from their columns. As OTLP, each would cost two allocations, and
-//! each repeated text a lookup.
+//! each repeated text a lookup. The ids of links are read so too, because OTLP would need their attributes.
 
 use std::sync::Arc;
 
 use arrow::{
     array::{Array, ArrayRef, Int64Array},
+    buffer::OffsetBuffer,
     record_batch::RecordBatch,
 };
 use skein_base::error::Result;
-use skein_changes::{AttributeId, Key, Spans, Value};
+use skein_changes::{AttributeId, Key, SpanId, Spans, TraceId, Value};
 use skein_proto::otlp::trace::v1::Span;
 use skein_spans::{
-    read::{ColumnFinder, Texts, Typed},
+    read::{ColumnFinder, Texts, Typed, ints, list_items, list_opt},
     schema::{RARE, SpanSchema},
 };
 
@@ -19,8 +20,15 @@ use skein_spans::{
 /// assembler, which reorders spans.
 const FLAGS: &str = RARE[0].2;
 
-/// The span attribute columns of one batch.
-pub(super) struct AttributeColumns<'a>(Vec<Column<'a>>);
+const LINKS: &str = "links";
+
+/// The span attribute columns and the links of one batch.
+pub(super) struct AttributeColumns<'a> {
+    columns: Vec<Column<'a>>,
+    /// The position of each row's first link in `links`.
+    link_offsets: Option<OffsetBuffer<i32>>,
+    links: Vec<(TraceId, SpanId)>,
+}
 
 struct Column<'a> {
     key: &'a str,
@@ -30,7 +38,7 @@ struct Column<'a> {
 }
 
 impl<'a> AttributeColumns<'a> {
-    /// Splits `batch` into its span attribute columns and the rest. Errors: `Data`.
+    /// Splits `batch` into these columns and the rest. Errors: `Data`.
     pub(super) fn split(
         batch: &RecordBatch,
         schema: &'a SpanSchema,
@@ -44,17 +52,31 @@ impl<'a> AttributeColumns<'a> {
                 columns.push(Column { key: &field.column.key, values, known: Vec::new() });
             }
         }
+        let (list, mut links) = (list_opt(batch, LINKS)?, Vec::new());
+        if let Some(items) = list.map(list_items).transpose()? {
+            let (high, low) = (ints(&items, "trace_id_high")?, ints(&items, "trace_id_low")?);
+            let trace = |at| skein_spans::TraceId::from_halves(high.value(at), low.value(at)).0;
+            let spans = ints(&items, "span_id")?.values().iter().enumerate();
+            links.extend(spans.map(|(at, span)| (trace(at), span.to_be_bytes())));
+        }
+        let own = Self { columns, link_offsets: list.map(|it| it.offsets().clone()), links };
         let rows: ArrayRef = Arc::new(Int64Array::from_iter_values(0..batch.num_rows() as i64));
         let names = batch.schema_ref().fields().iter().map(|field| field.name().as_str());
         let rest = (names.zip(batch.columns().iter().cloned()))
-            .filter(|(name, _)| !name.starts_with("span.") && *name != FLAGS);
-        Ok((Self(columns), RecordBatch::try_from_iter(rest.chain([(FLAGS, rows)]))?))
+            .filter(|(name, _)| !name.starts_with("span.") && *name != FLAGS && *name != LINKS);
+        Ok((own, RecordBatch::try_from_iter(rest.chain([(FLAGS, rows)]))?))
+    }
+
+    /// Returns the links of a span that was assembled from the rest of the batch.
+    pub(super) fn links(&self, span: &Span) -> &[(TraceId, SpanId)] {
+        let (Some(offsets), row) = (&self.link_offsets, span.flags as usize) else { return &[] };
+        &self.links[offsets[row] as usize..offsets[row + 1] as usize]
     }
 
     /// Adds the attributes of a span that was assembled from the rest of the batch.
     pub(super) fn add(&mut self, spans: &mut Spans, span: &Span, ids: &mut Vec<AttributeId>) {
         let row = span.flags as usize;
-        for column in &mut self.0 {
+        for column in &mut self.columns {
             if column.values.is_valid(row) {
                 ids.push(column.attribute(spans, row));
             }

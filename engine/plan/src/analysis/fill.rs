@@ -1,7 +1,7 @@
 //! Reads the traces of a sample, and adds their spans to the table of the analysis.
 //!
-//! Except for their attribute columns, the rows go through OTLP, as those of a trace by id do. So the
-//! analysis also sees attributes without a column, events and links, in all formats of blocks.
+//! Except for their attribute columns and links, the rows go through OTLP, as those of a trace by id do. So the
+//! analysis also sees attributes without a column and events, in all formats of blocks.
 
 use std::{ops::Range, sync::Arc};
 
@@ -128,15 +128,13 @@ fn push_resource(
         Some(Value::Text(service)) => service,
         _ => "",
     };
-    let (mut attributes, mut links) = (Vec::new(), Vec::new());
+    let mut attributes = Vec::new();
     add_attributes(spans, own, Key::Resource, &mut attributes);
     let of_resource = attributes.len();
     for span in resource.scope_spans.iter().flat_map(|scope| &scope.spans) {
         attributes.truncate(of_resource);
         columns.add(spans, span, &mut attributes);
         add_own_attributes(spans, span, &mut attributes);
-        links.clear();
-        links.extend(span.links.iter().map(|link| (id(&link.trace_id), id(&link.span_id))));
         let (start, end) = (span.start_time_unix_nano, span.end_time_unix_nano);
         spans.push(Span {
             trace_id: id(&span.trace_id),
@@ -149,7 +147,7 @@ fn push_resource(
             start_unix_nano: start,
             duration_nanos: if start == 0 { 0 } else { end.saturating_sub(start) },
             attributes: &attributes,
-            links: &links,
+            links: columns.links(span),
             matched,
             weight: of_tracestate(&span.trace_state).map_or(1.0, |it| it.as_f64() as f32),
         });

@@ -15,11 +15,13 @@
 //! | `wanted` | which traces a read asks for, and finding them in a row group |
 //! | `sample` | which blocks and row groups are read, so that the cost has a bound |
 //! | `lowest_ranks` | which of the found traces are kept |
+//! | `large_columns` | which attributes are too large to read as evidence |
 //! | `fill`, `attribute_columns` | turn the rows of these traces into the analysis' own table |
 
 mod attribute_columns;
 mod counts;
 mod fill;
+mod large_columns;
 mod lowest_ranks;
 mod rule_cache;
 mod sample;
@@ -40,6 +42,7 @@ use tokio::sync::OnceCell;
 
 use self::{
     counts::Counter,
+    large_columns::LargeColumns,
     rule_cache::RuleCache,
     sample::Sampler,
     wanted::{Timing, Wanted, search},
@@ -332,7 +335,8 @@ impl Source for Reads<'_> {
     }
 
     async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans> {
-        self.current().analysis.sample(self.wanted(selection)?, spans_max).await
+        let wanted = Wanted { large: Some(LargeColumns::default()), ..self.wanted(selection)? };
+        self.current().analysis.sample(wanted, spans_max).await
     }
 
     async fn traces_with(

@@ -167,6 +167,9 @@ impl Sampler {
         stream::iter(loads).buffer_unordered(at_once).try_collect::<()>().await?;
 
         let mut spans = filler.take();
+        if let Some(large) = &self.wanted.large {
+            large.mark(&mut spans);
+        }
         if is_downsampled {
             spans.set_downsampled();
         }

@@ -24,6 +24,7 @@ use skein_source::{
 use skein_spans::schema::{Column, EventColumn, RestScope};
 use skein_traceql::QueryBody;
 
+use super::large_columns::LargeColumns;
 use crate::{optimize::filter_terms, required::required_by};
 
 /// The memory of a [`TraceMatch`] with one spanset, without its rows.
@@ -66,12 +67,22 @@ pub(super) struct Wanted {
     pub(super) marks_matches: bool,
     /// The only span and event attributes that must be read. None reads all.
     pub(super) keys: Option<Vec<Key<'static>>>,
+    /// Leaves out large values. None reads them.
+    pub(super) large: Option<LargeColumns>,
 }
 
 impl Wanted {
     /// Asks for the matches of a search.
     pub(super) fn matching(search: SpansetPipeline, timing: Timing) -> Self {
-        Self { search, timing, ids: None, without: None, marks_matches: false, keys: None }
+        Self {
+            search,
+            timing,
+            ids: None,
+            without: None,
+            marks_matches: false,
+            keys: None,
+            large: None,
+        }
     }
 
     /// Asks for all traces of a time. Errors: none in practice, those of [`search`].
@@ -106,6 +117,10 @@ impl Wanted {
         columns.retain(|it| {
             !matches!(it, Descendants | RootName | RootService | Service | TraceDuration)
         });
+        columns.iter_mut().filter(|it| **it == Column::Links).for_each(|it| *it = Column::LinkIds);
+        if let Some(large) = &self.large {
+            large.skip(source, &mut columns, &mut events);
+        }
         let Some(keys) = self.keys.as_deref() else { return (columns, events) };
         columns.retain(|column| match *column {
             Column::Attribute(at) => {
