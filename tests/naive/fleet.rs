@@ -548,6 +548,70 @@ fn compare_with_too_little_memory_omits_rare_attributes_and_counts_the_others_ex
 }
 
 #[test]
+fn compare_in_sql_returns_all_attributes_with_too_little_memory_for_their_counts() {
+    let span = |id: u64| {
+        let mut span = otlp::span(trace(id).0, 1, 0, "work", START + id / 100 * SECOND + 1, 1000);
+        span.attributes.push(attribute(&format!("key{}", id % 300), text(&format!("{id:>2000}"))));
+        span
+    };
+    let block =
+        |at: u64| (set_of((500 * at..500 * (at + 1)).map(span).collect()), ColumnPolicy::BLOCK);
+    let statement = format!(
+        "SELECT meta_type, count(DISTINCT attribute), sum(value), \
+         sum(value * (to_unixtime(time) - {FIRST_SECOND})) \
+         FROM traceql_metrics('{{ }} | compare({{ status = error }}, 20)', \
+         to_timestamp({FIRST_SECOND}), to_timestamp({FIRST_SECOND} + 60), '1s') \
+         WHERE value > 0 AND attribute LIKE 'span.key%' GROUP BY 1"
+    );
+    wait(async {
+        let small = EngineSettings { query_memory_bytes: 40 << 20, ..settings() };
+        let engine = super::engines::engine_with(small, &Vec::from_iter((0..12).map(block))).await;
+        // Each of the steps 1 to 60 has 100 spans.
+        let expected = ["baseline", "baseline_total"].map(|it| [it, "300", "6000.0", "183000.0"]);
+        assert_eq!(rows(&*engine, &statement).await, expected);
+    });
+}
+
+#[test]
+fn an_incident_is_explained_without_reading_large_values() {
+    let mut random = Random::new(seed("large evidence"));
+    // All prompts begin alike. Those during the incident are so short that they are read.
+    let mut span = |id: u64| {
+        let words = (0..if id < 450 { 250 } else { 0 }).map(|_| format!("{:x}", random.bits()));
+        let prompt = attribute(
+            "prompt",
+            text(&("You are kind. ".repeat(20) + &words.collect::<Vec<_>>().concat())),
+        );
+        let (is_gold, attributes) = (id % 2 == 1, vec![prompt.clone()]);
+        let (trace_id, span_id) = (LEAKED.0.to_vec(), vec![0x11; 8]);
+        Span {
+            kind: 2,
+            status: (is_gold && id >= 450).then(|| Status { code: 2, ..Status::default() }),
+            attributes: vec![
+                prompt,
+                attribute("tier", text(if is_gold { "gold" } else { "free" })),
+            ],
+            events: vec![Event { attributes: attributes.clone(), ..Event::default() }],
+            links: vec![Link { trace_id, span_id, attributes, ..Link::default() }],
+            ..otlp::span(trace(id).0, 1, 0, "chat", START + id * 3 * SECOND + 1, 1_000_000)
+        }
+    };
+    let blocks =
+        [0..450, 450..600].map(|ids| (set_of(ids.map(&mut span).collect()), ColumnPolicy::BLOCK));
+    let window =
+        Window { start_seconds: FIRST_SECOND as u32, end_seconds: FIRST_SECOND as u32 + 1800 };
+    wait(async {
+        let (engine, tenant) = (engine_of(&[], &blocks).await, TenantId::single());
+        let (found, stats) = engine.changes_over(&*engine, &tenant, window).await.unwrap();
+        let [incident] = &found.incidents[..] else { panic!("{found:?}") };
+        assert_eq!(incident.evidence[0].condition, r#"span.tier = "gold""#);
+        assert!(!format!("{incident:?}").contains("prompt"), "{incident:?}");
+        // The prompts take 900 kB each in spans, events and links.
+        assert!((1..300_000).contains(&stats.bytes), "{stats:?}");
+    });
+}
+
+#[test]
 fn a_trace_that_is_too_large_to_return_is_cut_and_says_so() {
     let part = |first: u64| {
         set_of(

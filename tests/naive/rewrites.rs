@@ -3,12 +3,15 @@
 use futures::TryStreamExt;
 use rand::{SeedableRng, rngs::StdRng};
 use skein_base::{error::ErrorKind, tenant::TenantId};
-use skein_engine::{service::SqlService, sql::SqlLimits};
+use skein_engine::{
+    service::{SqlService, engine::EngineSettings},
+    sql::SqlLimits,
+};
 use skein_spans::schema::ColumnPolicy;
 use skein_testkit::effort::{in_turns, sample_or_all};
 
 use super::{
-    engines::{engine_of, local_engines, spans},
+    engines::{engine_with, local_engines, settings, spans},
     examples::span,
     model::Span,
     tables::{assert_rows, rows},
@@ -71,13 +74,29 @@ fn plans_per_row_group_return_the_same_rows() {
 }
 
 #[test]
+fn plans_per_row_group_return_the_same_rows_beside_oversized_traces() {
+    let world = Dataset::random(&mut StdRng::seed_from_u64(0));
+    let blocks = [0, 1, 2].map(|place| (spans(world.at(place)), ColumnPolicy::BLOCK));
+    let engine =
+        wait(engine_with(EngineSettings { whole_trace_spans_max: 3, ..settings() }, &blocks));
+    let ask = |statement: &str| wait(rows(&*engine, statement));
+    let plan = ask(&format!("EXPLAIN {}", on_trace_id(PARENTS)[0])).concat().concat();
+    assert!(plan.contains("PerTraceScanExec") && plan.contains("UnionExec"), "{plan}");
+    for [rewritten, plain] in PER_TRACE.map(on_trace_id) {
+        assert_rows("oversized", &rewritten, &ask(&rewritten), ask(&plain));
+    }
+}
+
+#[test]
 fn a_self_join_needs_memory_for_one_row_group() {
     let block = |number: u64| {
         let of_row = |row: u64| span("shop", u128::from(1 + row / 10), 1 + row % 10, row % 10, 0);
         let all: Vec<Span> = (number * 500..(number + 1) * 500).map(of_row).collect();
-        (spans(all.iter()), ColumnPolicy::BLOCK)
+        let leaked = (number < 4).then(|| span("shop", u128::MAX, 1 + number, number, 0));
+        (spans(all.iter().chain(&leaked)), ColumnPolicy::BLOCK)
     };
-    let engine = wait(engine_of(&[], &(0..80).map(block).collect::<Vec<_>>()));
+    let settings = EngineSettings { whole_trace_spans_max: 3, ..settings() };
+    let engine = wait(engine_with(settings, &(0..80).map(block).collect::<Vec<_>>()));
     let limits = SqlLimits { memory_bytes: 2 << 20, ..SqlLimits::default() };
     let failure = |statement: String| {
         wait(async {
