@@ -19,6 +19,6 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [units, engine, analysis, cases, system, large, chaos, simulation, years, upgrade]
+        part: [units, engine, analysis, cases, system, large, rules, chaos, simulation, years, upgrade]
     uses: ./.github/workflows/ci.yaml
     with: { script: .ci/soak, part: "${{ matrix.part }}" }

@@ -67,7 +67,7 @@ async fn answers(engine: &dyn QueryService, world: &Dataset) -> Vec<String> {
 #[test]
 fn indexed_blocks_list_what_one_block_lists() {
     let seed = harness::seed("listings");
-    for own_seed in (0..scaled(1_u64)).map(|number| seed.wrapping_add(number)) {
+    for own_seed in (0..scaled(6_u64) / 5).map(|number| seed.wrapping_add(number)) {
         let mut world = Dataset::random(&mut StdRng::seed_from_u64(own_seed));
         // Whether a span without times lies in a window depends on the other spans of its block.
         world.spans.retain(|(span, _)| span.start != 0 && span.end != 0);

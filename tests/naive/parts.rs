@@ -66,7 +66,8 @@ fn partial_answers_repeat_nothing_and_agree_with_the_whole() {
     let seed = harness::seed("parts");
     let mut all = BTreeMap::<&str, PartCounts>::new();
     let mut slow_metrics = 0;
-    for number in 0..WORLDS {
+    // Some seeds need more worlds to get enough partial answers.
+    for number in 0..3 * WORLDS {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
         let world = Dataset::random(&mut random);
         for (at, (name, engine)) in wait(engines(&world)).into_iter().enumerate() {

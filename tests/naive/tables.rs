@@ -404,7 +404,8 @@ fn tables_of_random_traces_are_as_defined() {
     let seed = harness::seed("tables");
     let (mut on_path, mut edges_seen) = (0, 0);
     let shown_min = sample_or_all(6, WORLDS as usize);
-    for own_seed in seed..seed + WORLDS {
+    // Some seeds need more worlds to get enough paths and edges.
+    for own_seed in seed..seed + 3 * WORLDS {
         let has_shown_enough = on_path > shown_min && edges_seen > shown_min;
         if own_seed - seed >= sample_or_all(3, WORLDS) && has_shown_enough {
             break;

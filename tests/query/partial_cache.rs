@@ -18,7 +18,7 @@ use skein_proto::otlp::{
 use skein_query::{MetricsRequest, MetricsResult, QueryService};
 use skein_spans::{BlockId, builder::SpanBuilder, schema::ColumnPolicy};
 use skein_testkit::{
-    effort::scaled,
+    effort::{sample_or_all, scaled},
     otlp::attribute,
     sources::{TestLive, head_block},
 };
@@ -32,8 +32,7 @@ const SECOND: u64 = 1_000_000_000;
 /// Spans begin from this second on, and within this many seconds.
 const BASE_SECONDS: u64 = 1000;
 const LENGTH_SECONDS: u64 = 100;
-/// The number of random histories, and of questions in each state of a history.
-const WORLDS: u64 = 2;
+/// The number of questions in each state of a random history.
 const QUESTIONS: usize = 12;
 
 const QUERIES: [&str; 14] = [
@@ -271,7 +270,8 @@ fn random_span(random: &mut StdRng, trace: u128) -> ResourceSpans {
 fn answers_with_and_without_the_cache_are_equal_while_spans_move() {
     let seed = harness::seed("partial_cache");
     let mut hits = 0;
-    for number in 0..scaled(WORLDS) {
+    let histories = scaled(sample_or_all(2_u64, 1));
+    for number in 0..histories {
         let mut world = Engines::new(seed.wrapping_add(number), 8);
         wait(async {
             for step in 0..6 {
@@ -287,7 +287,7 @@ fn answers_with_and_without_the_cache_are_equal_while_spans_move() {
         });
         hits += world.requests("hit");
     }
-    assert!(hits > scaled(170), "too few answers came from the cache: {hits}");
+    assert!(hits > 85 * histories, "too few answers came from the cache: {hits}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! SQL over HTTP: forms of answers, what ends an answer early, tenants, and statements that mean
 //! harm.
 
-use std::{collections::BTreeMap, io::Read};
+use std::{collections::BTreeMap, io::Read, net::SocketAddr};
 
 use arrow::{array::AsArray, datatypes::Int64Type, ipc::reader::StreamReader};
 use bytes::Bytes;
@@ -556,8 +556,8 @@ enum Verdict {
     Bounded,
 }
 
-/// Returns hostile statements, each with the answers that are allowed.
-fn hostile() -> Vec<(String, Verdict)> {
+/// Returns hostile statements, each with the answers that are allowed. Their URLs name `address`.
+fn hostile(address: SocketAddr) -> Vec<(String, Verdict)> {
     use Verdict::*;
     let reads = Refused("only read-only statements");
     let absent = Refused("unknown table");
@@ -572,8 +572,8 @@ fn hostile() -> Vec<(String, Verdict)> {
             "SELECT * FROM '/etc/passwd'",
             "SELECT * FROM 'file:///etc/passwd'",
             "SELECT * FROM \"/etc/passwd\"",
-            "SELECT * FROM 's3://bucket/key.parquet'",
-            "SELECT * FROM 'http://127.0.0.1:9/spans.parquet'",
+            format!("SELECT * FROM 's3://{address}/key.parquet'").as_str(),
+            format!("SELECT * FROM 'http://{address}/spans.parquet'").as_str(),
             "SELECT * FROM '../blocks'",
             "SELECT * FROM '*.csv'",
             "SELECT * FROM other.spans",
@@ -808,7 +808,9 @@ mod soak {
         load(&server, TENANT, 1_000);
         load(&server, "other", 10);
         let mut findings = Findings::new();
-        let statements = hostile();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let statements = hostile(listener.local_addr().unwrap());
         assert!(statements.len() >= 100, "{}", statements.len());
         for (statement, verdict) in &statements {
             let shown: String = statement.chars().take(120).collect();
@@ -849,6 +851,7 @@ mod soak {
             findings.equal("tells of the host", None, secret);
         }
         findings.within("the process");
+        findings.equal("connects to a URL", false, listener.accept().is_ok());
         findings.equal(
             "still answers",
             json!([{ "n": 1_000 }]),

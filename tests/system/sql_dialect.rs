@@ -8,7 +8,10 @@ use std::process::Command;
 
 use serde::Deserialize;
 use skein_engine::sql::{accepted_constructs, constructs_in};
-use skein_testkit::{effort::scaled, random::seed};
+use skein_testkit::{
+    effort::{sample_or_all, scaled},
+    random::seed,
+};
 
 use crate::support::{
     harness::{Server, nothing_is_cut, tests_dir},
@@ -45,7 +48,7 @@ struct Outcome {
 fn generated_statements_agree_with_duckdb() {
     let name = "generated_statements_agree_with_duckdb";
     let python = tools::python();
-    let count: usize = scaled(200);
+    let count: usize = scaled(sample_or_all(200, 1000));
     let (seed, server) = (seed(name), Server::start(nothing_is_cut()));
     let client = server.client();
     let compare = |action: &str, url: String, numbers: String| {

@@ -47,8 +47,9 @@ fn on_random_functions(
 ) {
     let seed = harness::seed(test);
     let mut seen = 0;
-    for number in 0..WORLDS {
-        if seen >= sample_or_all(10, usize::MAX) {
+    // Some seeds need more worlds to get enough results that are not empty.
+    for number in 0..10 * WORLDS {
+        if number >= sample_or_all(0, WORLDS) && seen >= 10 {
             break;
         }
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));

@@ -12,7 +12,9 @@ use skein_testkit::{
 
 /// The number of seeds, before the multiplier. With a number of days, it is one.
 const SEEDS: u64 = 2;
-/// While a situation is too rare, a scaled run of the fixed seeds goes on up to this number.
+/// A run of at least this many seeds also checks that they reach every situation.
+const COVERING_SEEDS: u64 = 200;
+/// While a situation is too rare, that run goes on up to this number.
 const SEEDS_MAX: u64 = 315;
 /// Seeds that run concurrently. The number is fixed, so that every machine stops at the same seed.
 const SEEDS_AT_ONCE: usize = 6;
@@ -118,12 +120,12 @@ fn no_violation() {
     let first = chosen_seed();
     let days = number_in("SKEIN_SIMULATION_DAYS");
     let (mut reached, mut failed) = (BTreeMap::<Situation, u64>::new(), Vec::new());
-    let checks_coverage = first.or(days).is_none() && sample_or_all(false, true);
     let count_min = scaled(if days.is_some() { 1 } else { SEEDS });
+    let checks_coverage = count_min >= COVERING_SEEDS;
     let count = if checks_coverage { SEEDS_MAX.max(count_min) } else { count_min };
     let seeds: Vec<u64> = (0..count).map(|it| first.unwrap_or(0).wrapping_add(it)).collect();
-    for batch in seeds.chunks(SEEDS_AT_ONCE) {
-        if checks_coverage && batch[0] >= count_min && too_rare(&reached).is_empty() {
+    for (done, batch) in (0_u64..).step_by(SEEDS_AT_ONCE).zip(seeds.chunks(SEEDS_AT_ONCE)) {
+        if done >= count_min && too_rare(&reached).is_empty() {
             break;
         }
         let run = |seed| Run { seed, days: days.unwrap_or(0), records_requests: false }.run();
@@ -147,7 +149,7 @@ fn no_violation() {
     assert!(failed.is_empty(), "these seeds have violations: {failed:?}");
     if checks_coverage {
         let rare = too_rare(&reached);
-        assert!(rare.is_empty(), "the fixed seeds hardly reach {rare:?}");
+        assert!(rare.is_empty(), "the seeds hardly reach {rare:?}");
     }
 }
 

@@ -43,7 +43,7 @@ use skein_spans::{
     BlockId, TraceId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy,
 };
 use skein_testkit::{
-    effort::scaled,
+    effort::{sample_or_all, scaled},
     random::Random,
     world::{decoded, new_catalog},
 };
@@ -289,7 +289,7 @@ fn sizes(results: &[BTreeSet<String>]) -> Vec<usize> {
 #[test]
 fn random_corruption_changes_no_result_loses_nothing_and_is_found() {
     let mut random = Random::new(test_seed());
-    let rounds = scaled(28_usize);
+    let rounds = scaled(sample_or_all(28_usize, 56));
     wait(async {
         let usual = Fixture::of(shop().await).await;
         assert_eq!(sizes(&usual.before), [1, 1, 2, 2, 1, 0, 49, 1, 2, 49, 53]);

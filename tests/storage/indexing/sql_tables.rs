@@ -18,7 +18,7 @@ use skein_spans::{
     value::{Value, key_value},
 };
 use skein_testkit::{
-    effort::scaled,
+    effort::{sample_or_all, scaled},
     random::{Random, seed},
 };
 
@@ -221,8 +221,8 @@ fn assert_same(text: &str, found: &Answer, expected: &Answer) {
 }
 
 fn statements(random: &mut Random) -> Vec<String> {
-    let count: usize = scaled(60);
-    (0..count / 5).map(|_| statement(random)).chain([SERVICES.to_owned()]).collect()
+    let count: usize = scaled(sample_or_all(12, 80));
+    (0..count).map(|_| statement(random)).chain([SERVICES.to_owned()]).collect()
 }
 
 async fn compare(store: &Arc<InMemory>, indexer: &Indexer, random: &mut Random) {

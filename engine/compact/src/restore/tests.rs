@@ -63,7 +63,7 @@ fn recording(
 #[tokio::test(start_paused = true)]
 async fn blocks_are_downloaded_once_concurrently_and_newest_first() {
     const LATENCY: Duration = Duration::from_millis(50);
-    let (world, blocks) = world_of(effort::scaled(200)).await;
+    let (world, blocks) = world_of(effort::sample_or_all(200, 2_000)).await;
     let delay = Delay::Time { latency: LATENCY, jitter: Duration::ZERO, bytes_per_second: 0 };
     let (new, published) = recording(Arc::new(InMemory::new()), Request::Put, META_NAME);
     let store = Arc::new(SlowStore::new(new, delay));
