@@ -8,11 +8,13 @@
 //! | `metrics` | TraceQL metrics |
 //! | `plans` | plans that are divided between the workers |
 //! | `sql` | SQL statements |
+//! | `transfers` | the columns of live spans that are sent and merged |
 
 mod changes;
 mod metrics;
 mod plans;
 mod sql;
+mod transfers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -129,7 +129,8 @@ async fn passing(
     Ok(traces)
 }
 
-/// Merges the last of the batches that are `left`. If memory is short, merges half of it.
+/// Merges the last of the batches that are `left`. If memory is short, merges half of it. If a part of it
+/// is cached, returns that part.
 async fn merge_next(
     work: &dyn ScanWork,
     left: &mut Vec<Batch>,
@@ -142,6 +143,10 @@ async fn merge_next(
             continue;
         }
         let projection = |source: &SourceRef| work.merged_needs(source).into();
+        if let Some(cached) = work.sources().cached_batch(&mut traces, &projection).await? {
+            left.extend((!traces.is_empty()).then_some((key, traces)));
+            return Ok(Some((cached, key)));
+        }
         match work
             .sources()
             .merge_batch(&traces, &projection, &partition.metrics, partition.pool())

@@ -236,6 +236,20 @@ pub fn plan_over(
     Ok(MetricsPlan { query, detail, operands, row_groups, read })
 }
 
+/// Lets a `compare()` of single spans merge only the trees of split traces. Returns `sources` for any
+/// other query. Errors: those of the sources, `Exhausted`.
+pub async fn for_compare(
+    sources: Arc<SourceSet>,
+    request: &MetricsRequest,
+    pool: &Pool,
+) -> Result<Arc<SourceSet>> {
+    if !compares_single_spans(&evaluate::parse_request(request)?.0) {
+        return Ok(sources);
+    }
+    let seconds = seconds_of(Some(request.intervals.window()));
+    sources.metrics.store.count(Box::pin(sources.with_trees_apart(seconds, pool))).await
+}
+
 /// Runs a metrics query over `sources` in this process, with `partitions` partitions per scan. The
 /// statistics leave out those of `sources`, which several queries may share.
 pub async fn metrics_over(
@@ -257,19 +271,18 @@ pub async fn metrics_over(
 
 /// Returns `sources` as a set that merges only what `request` needs.
 pub(crate) async fn merging_least(
-    mut sources: Arc<SourceSet>,
+    sources: Arc<SourceSet>,
     request: &MetricsRequest,
     context: &TaskContext,
 ) -> Result<Arc<SourceSet>> {
     let (query, detail) = evaluate::parse_request(request)?;
     let (seconds, pool) = (seconds_of(Some(request.intervals.window())), pool_of(context));
+    sources.sources().await?;
     if counts_single_spans(&query, &detail) {
-        sources.sources().await?;
-        sources = sources.for_single_spans(seconds, &pool).await?;
-    } else if compares_single_spans(&query) {
-        sources = sources.with_trees_apart(seconds, &pool).await?;
+        sources.for_single_spans(seconds, &pool).await
+    } else {
+        for_compare(sources, request, &pool).await
     }
-    Ok(sources)
 }
 
 /// Counts the row groups of `sources`.

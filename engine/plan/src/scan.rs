@@ -27,7 +27,7 @@ use skein_eval::ColumnNeeds;
 use skein_source::{
     SourceRef,
     indexed::{ChosenBlock, Required, seconds_of},
-    set::{ScanUnit, SourceSet, Trees, scan_units},
+    set::{ScanUnit, SourceSet, scan_units},
     split::SplitTraces,
     stats::{Pruned, ScanMetrics},
 };
@@ -301,7 +301,7 @@ pub struct SourceScanExec {
     running: Arc<dyn ScanWork>,
     partitions: usize,
     merge_batches: Arc<MergeBatches>,
-    /// The merge batches of [`Trees::Apart`].
+    /// The merge batches of the trees that `compare()` counts apart.
     tree_batches: Arc<MergeBatches>,
     scan_batches: Arc<ScanBatches>,
     metrics: Arc<ScanMetrics>,
@@ -398,8 +398,8 @@ impl ExecutionPlan for SourceScanExec {
             metrics: self.metrics.clone(),
         };
         let mut batches = self.running.clone().run(partition.clone());
-        if let Trees::Apart(trees) = &self.sources().trees {
-            let work = self.running.over(trees.sources.clone());
+        if let Some(trees) = self.sources().trees.merging_set() {
+            let work = self.running.over(trees.clone());
             batches =
                 batches.chain(self.tree_batches.clone().batches(work, partition.clone())).boxed();
         }

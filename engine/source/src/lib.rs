@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `block`, `memory` | blocks and spans in memory as sources |
 //! | [`live`] | live spans of this and of other processes, as traits |
+//! | [`remote`] | live spans of another process as a source |
 //! | [`scan_plan`] | what a query reads, as plain data |
 //! | [`set`] | the open sources of a plan, and the rows that each one skips |
 //! | [`hidden`] | the rows of traces that are deleted or masked, but still stored |
@@ -36,6 +37,7 @@ pub mod outline;
 
 pub mod probes;
 pub mod read;
+pub mod remote;
 pub mod scan_plan;
 pub mod set;
 pub mod shards;
@@ -62,6 +64,7 @@ use skein_spans::{
     large_values::LargeValues,
     schema::{Column, EventColumn, NestedScope, RestScope, SpanSchema},
     shared::SharedSnapshot,
+    tree::TraceRows,
 };
 
 pub use self::memory::MemorySource;
@@ -141,6 +144,14 @@ pub trait SpanSource: Debug + Send + Sync {
     /// Returns false if every span certainly has a start. Otherwise a query must read the starts to
     /// know which spans have a duration.
     fn may_lack_starts(&self) -> bool;
+    /// Returns the traces in row order, with their sizes as received. Empty for a block.
+    fn trace_rows(&self) -> &[TraceRows] {
+        &[]
+    }
+    /// Returns true if the dictionaries of a [`read`](Self::read) take no memory of their own.
+    fn shares_dictionaries(&self) -> bool {
+        self.data_bytes() == 0
+    }
     /// Returns the block if this source is one.
     fn block(&self) -> Option<&OpenBlock> {
         None

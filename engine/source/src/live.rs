@@ -186,7 +186,8 @@ pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns the spans of the traces `ids` in a listed head block. If `ids` is None, returns the
-    /// whole head block as one source. Errors: `Unavailable`, also if the listed version is gone.
+    /// whole head block as one source. Columns may be fetched only when they are read. Errors:
+    /// `Unavailable`, also if the listed version is gone.
     async fn traces(
         &self,
         tenant: &TenantId,
@@ -203,18 +204,6 @@ pub trait RemoteLive: std::fmt::Debug + Send + Sync + 'static {
         ids: &[u128],
     ) -> Result<Vec<SourceRef>> {
         self.traces(tenant, block, at, Some(ids)).await
-    }
-
-    /// Works like [`traces`](Self::traces), but the spans need to have only the fields of a TraceQL query.
-    async fn fields_of(
-        &self,
-        tenant: &TenantId,
-        name: &LiveRef,
-        ids: &[u128],
-        query: &str,
-    ) -> Result<Vec<SourceRef>> {
-        let _ = query;
-        self.traces(tenant, name.id, &name.at, Some(ids)).await
     }
 
     /// Returns the live spans of the traces `ids`. Errors: `Unavailable`.

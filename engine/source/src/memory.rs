@@ -23,7 +23,7 @@ use skein_spans::{
     schema::{Column, ColumnPolicy, EventColumn, NestedScope, RestScope, SpanSchema},
     set::SpanSet,
     shared::SharedSnapshot,
-    tree::{SpanOrder, order_spans},
+    tree::{SpanOrder, TraceRows, order_spans},
 };
 
 use super::{SpanSource, stats::ScanMetrics};
@@ -119,6 +119,12 @@ impl MemorySource {
     }
 }
 
+/// Estimates the memory of a row. For text that is not a dictionary only the offsets are counted.
+pub(crate) fn row_bytes(schema: &SpanSchema, columns: &[Column], events: &[EventColumn]) -> usize {
+    let own = columns.iter().filter(|&&column| schema.has(column));
+    own.map(|&column| least_width(schema.field(column, events).data_type())).sum()
+}
+
 #[async_trait]
 impl SpanSource for MemorySource {
     fn schema(&self) -> &SpanSchema {
@@ -145,6 +151,10 @@ impl SpanSource for MemorySource {
         &self.traces
     }
 
+    fn trace_rows(&self) -> &[TraceRows] {
+        &self.spans.order.traces
+    }
+
     fn large_values(&self) -> &LargeValues {
         self.large_values.get_or_init(|| LargeValues::of(&self.spans))
     }
@@ -169,7 +179,6 @@ impl SpanSource for MemorySource {
         self.spans.rest_keys(scope)
     }
 
-    /// For text that is not a dictionary only the offsets are counted.
     fn read_bytes(
         &self,
         group: usize,
@@ -177,13 +186,8 @@ impl SpanSource for MemorySource {
         events: &[EventColumn],
         rows: Option<&[Range<usize>]>,
     ) -> usize {
-        let own = columns.iter().filter(|&&column| self.spans.schema.has(column));
-
-        let width: usize = own
-            .map(|&column| least_width(self.spans.schema.field(column, events).data_type()))
-            .sum();
         rows.map_or(self.groups[group].rows as usize, |rows| rows.iter().map(Range::len).sum())
-            * width
+            * row_bytes(&self.spans.schema, columns, events)
     }
 
     async fn read(

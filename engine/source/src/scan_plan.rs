@@ -6,7 +6,7 @@ mod packed_ids;
 mod tests;
 mod wire;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skein_base::tenant::TenantId;
@@ -54,6 +54,20 @@ pub struct ScanPlan {
     pub duplicates: Vec<DuplicateRows>,
     /// The deletions whose traces all sources skip.
     pub deletions: Vec<BlockId>,
+    /// The split traces that `compare()` reads in place.
+    pub trees: Option<Arc<TreePlan>>,
+}
+
+/// Split traces of which only the [trees](crate::set::Trees) are merged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreePlan {
+    /// The traces, ascending.
+    #[serde(with = "packed_ids")]
+    pub traces: Vec<TraceId>,
+    /// Their rows in indexed blocks, by serial.
+    pub indexed_rows: BTreeMap<u64, Ranges>,
+    /// A plan that only merges them. None if another shard has it.
+    pub merge: Option<ScanPlan>,
 }
 
 /// Spans of a trace that another source has too.
@@ -76,8 +90,6 @@ pub struct SplitPlan {
     pub live: Vec<LiveRef>,
     /// The unindexed blocks to merge from, of all shards, newest first.
     pub blocks: Arc<[BlockId]>,
-    /// A TraceQL query that names all fields that are read. Other processes send only these of `live`.
-    pub query: Option<String>,
 }
 
 /// One version of a head block.
@@ -111,7 +123,17 @@ impl ScanPlan {
     /// Returns a plan that reads nothing.
     pub fn empty(tenant: TenantId) -> Self {
         let (live, blocks, left_out, duplicates, deletions) = Default::default();
-        Self { tenant, live, blocks, indexed: None, split: None, left_out, duplicates, deletions }
+        Self {
+            tenant,
+            live,
+            blocks,
+            indexed: None,
+            split: None,
+            left_out,
+            duplicates,
+            deletions,
+            trees: None,
+        }
     }
 
     /// Returns the traces that `live` and `blocks` skip, because this or another shard merges them.
@@ -139,13 +161,6 @@ impl ScanPlan {
         }
     }
 
-    /// Declares that scans read only the fields that this TraceQL query names.
-    pub fn read_only_fields_of(&mut self, query: &str) {
-        if let Some(split) = &mut self.split {
-            split.query = Some(query.to_owned());
-        }
-    }
-
     /// Counts the head blocks, the unindexed blocks and, as one source, the split traces.
     pub fn source_count(&self) -> usize {
         self.live.len() + self.blocks.len() + usize::from(self.split.is_some())
@@ -155,6 +170,8 @@ impl ScanPlan {
     /// a part of the indexed blocks if there are any. All others leave these traces out.
     pub fn divide(&self, shards: &[QueryShard]) -> Vec<Self> {
         let left_out = trace_ids(self.skipped_traces());
+        let unmerged =
+            self.trees.as_deref().map(|it| Arc::new(TreePlan { merge: None, ..it.clone() }));
         let plan = |(at, shard): (usize, &QueryShard)| Self {
             tenant: self.tenant.clone(),
             live: shard.live.clone(),
@@ -172,6 +189,7 @@ impl ScanPlan {
                 .cloned()
                 .collect(),
             deletions: self.deletions.clone(),
+            trees: if at == 0 { self.trees.clone() } else { unmerged.clone() },
         };
         shards.iter().enumerate().map(plan).collect()
     }
@@ -181,6 +199,9 @@ impl fmt::Display for ScanPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let split = self.split.as_ref().map_or(0, |split| split.traces.len());
         write!(f, "blocks={}, live={}, split_traces={split}", self.blocks.len(), self.live.len())?;
+        if let Some(trees) = &self.trees {
+            write!(f, ", split_trees={}", trees.traces.len())?;
+        }
         if !self.deletions.is_empty() {
             write!(f, ", deletions={}", self.deletions.len())?;
         }

@@ -158,13 +158,14 @@ struct Opened {
     parts: Arc<[PartSource]>,
     /// Computed when first needed.
     skipped_rows: Vec<OnceLock<Vec<Range<usize>>>>,
+    rows_without_trees: Vec<OnceLock<Vec<Range<usize>>>>,
 }
 
 impl Opened {
     fn new(sources: Vec<(SourceKind, SourceRef)>, parts: Arc<[PartSource]>) -> Self {
-        let skipped_rows = sources.iter().map(|_| OnceLock::new()).collect();
+        let skipped_rows = vec![OnceLock::new(); sources.len()];
         let (kinds, sources) = sources.into_iter().unzip();
-        Self { kinds, sources, parts, skipped_rows }
+        Self { kinds, sources, parts, rows_without_trees: skipped_rows.clone(), skipped_rows }
     }
 }
 
@@ -173,6 +174,7 @@ impl SourceSet {
     pub fn new(plan: ScanPlan, resolver: Arc<dyn SourceResolver>) -> Self {
         Self {
             hidden: OnceCell::new_with(plan.deletions.is_empty().then(HiddenTraces::default)),
+            trees: Trees::of(&plan, &resolver, None),
             plan,
             resolver,
             opened: OnceCell::new(),
@@ -181,7 +183,6 @@ impl SourceSet {
             skipped_traces: OnceLock::new(),
             split_traces: OnceLock::new(),
             oversized: TraceIds::default(),
-            trees: Trees::default(),
             numbered: Mutex::default(),
             scan_batch: Default::default(),
             metrics: Arc::default(),
@@ -390,6 +391,7 @@ impl SourceSet {
         plan.blocks = metas.iter().map(|meta| meta.id).collect();
         let kinds = plan.blocks.iter().copied().map(SourceKind::Block).collect();
         let opened = OnceCell::new_with(Some(Opened {
+            rows_without_trees: vec![OnceLock::new(); sources.len()],
             kinds,
             sources,
             parts: Arc::default(),
@@ -467,6 +469,14 @@ impl SourceSet {
     }
 
     async fn open(&self) -> Result<Opened> {
+        // The listed live spans may be gone when the scan reaches the trees.
+        if let Some(trees) = self.trees.merging_set() {
+            Box::pin(trees.opened.get_or_try_init(|| trees.resolve())).await?;
+        }
+        self.resolve().await
+    }
+
+    async fn resolve(&self) -> Result<Opened> {
         let Resolved { sources, parts } = self.resolver.resolve(&self.plan).await?;
         Ok(Opened::new(sources, parts.into()))
     }

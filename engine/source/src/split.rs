@@ -8,6 +8,7 @@
 //! | `reading` | reads columns of parts, once per row group |
 //! | `batches` | divides traces into merge batches of bounded size |
 //! | `merge` | merges the columns that a query needs of some traces |
+//! | `reuse` | finds unchanged traces in earlier merges |
 //! | `duplicates` | finds the traces that have a span in several parts |
 //! | `oversized` | finds the duplicate rows of a trace that is too large to merge |
 //! | `cache` | keeps the results of the last three |
@@ -20,9 +21,11 @@ mod merge;
 mod oversized;
 mod parts;
 mod reading;
+mod reuse;
 
 use std::collections::BTreeSet;
 
+pub(crate) use self::reuse::Merged;
 pub use self::{
     cache::SplitCache,
     duplicates::only_span_keys,

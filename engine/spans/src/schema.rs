@@ -100,7 +100,7 @@ pub const RARE: [(RareField, Rare, &str); RARE_FIELDS] = [
 ];
 
 /// A column inside the events column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum EventColumn {
     /// The time of the event minus the start of its span.

@@ -21,7 +21,7 @@
 //! | [`settings`] | the limits of an engine |
 //! | [`caches`] | all caches in memory, with their sizes and metrics |
 //! | [`block_cache`], [`live_cache`] | the caches of open blocks and of ordered live spans |
-//! | [`listed_spans`] | keeps live spans for the plans of other processes |
+//! | [`listed_spans`], [`leases`] | keep live spans for the plans and reads of other processes |
 //! | [`index_lookup`] | finds the indexed spans of traces that also have unindexed ones |
 //! | [`erasure`] | empties the caches after a deletion |
 //! | [`head_blocks`] | opens listed live spans, here or in other processes |
@@ -45,6 +45,7 @@ mod erasure;
 mod head_blocks;
 mod index_lookup;
 mod indexed_names;
+mod leases;
 mod listed_spans;
 mod live_cache;
 mod local_live;
@@ -109,7 +110,7 @@ use crate::{
     plan::{
         lower::{SearchPlan, lower_search},
         pace::with_pace,
-        run_metrics::{InProcess, metrics_over, plan_over, row_groups_of},
+        run_metrics::{InProcess, for_compare, metrics_over, plan_over, row_groups_of},
         run_search::{SearchProgress, collect_results},
         stats::{stats_of_plan, store_totals},
         tenant_series::{TenantSeries, sum_of_tenants},
@@ -383,6 +384,7 @@ impl Engine {
     ) -> BoxFuture<'a, Result<TenantSeries>> {
         let reading = Box::pin(async move {
             let sources = self.sources_of_metrics(tenant, request).await?;
+            let sources = for_compare(sources, request, &pool_of(context)).await?;
             let opened = sources.sources().await?;
             let mut plan = plan_over(&sources, opened, request, self.settings.partitions)?;
             plan.read = plan.read.plus(&sources.metrics.snapshot());

@@ -26,7 +26,7 @@ use crate::{
         live_service::{LiveService, Pieces},
         messages::{
             ANALYSIS, ARRIVALS, CLEAR_LOGS, COLUMNS, FORGET, LIVE, LOGS, MESSAGE_BYTES_MAX,
-            OUTLINE, STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
+            OUTLINE, READ, RELEASE, STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
         },
         push_service::PushService,
         threads::{QueryThreads, RULE_HEADER},
@@ -57,8 +57,8 @@ impl ActionService {
 
     async fn answer(&self, request: Request<Action>) -> StatusResult<Pieces> {
         // Other questions are short, and must not get the older view of live spans that rules share.
-        let is_of_rule =
-            request.get_ref().r#type == ANALYSIS && request.metadata().contains_key(RULE_HEADER);
+        let is_of_rule = [ANALYSIS, READ].contains(&request.get_ref().r#type.as_str())
+            && request.metadata().contains_key(RULE_HEADER);
         let Action { r#type: action, body } = request.into_inner();
         let (name, answer) = if action == PUSH {
             // Stay on the threads of the port, so that a heavy query cannot delay the answer.
@@ -86,7 +86,9 @@ impl ActionService {
 
 /// Returns the tenant of a question about live spans. Each question begins like a [`LiveRequest`].
 fn asked_tenant(action: &Action) -> Option<TenantId> {
-    if [PUSH, LOGS, STORED_TAGS, ANALYSIS, CLEAR_LOGS].contains(&action.r#type.as_str()) {
+    if [PUSH, LOGS, STORED_TAGS, ANALYSIS, CLEAR_LOGS, READ, RELEASE]
+        .contains(&action.r#type.as_str())
+    {
         return None;
     }
     TenantId::parse(&decode::<LiveRequest>(action.body.clone()).ok()?.tenant).ok()
@@ -141,6 +143,8 @@ impl FlightService for ActionService {
                 [
                     LIVE,
                     TRACES,
+                    READ,
+                    RELEASE,
                     TRACE,
                     ARRIVALS,
                     COLUMNS,

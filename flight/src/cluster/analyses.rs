@@ -99,7 +99,7 @@ impl StatementSources for Analyst {
             let scan =
                 self.engine.plan_scan(tenant, needs, Evaluated::Traces, &*self.remote).await?;
             let set = scan.sources(self.resolver.clone());
-            // Fetch the live spans now, while their listed versions are there.
+            // Lease the live spans now, while their listed versions are there.
             set.metrics.store.count(set.sources()).await?;
             Ok(Arc::new(set))
         })

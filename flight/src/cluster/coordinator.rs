@@ -58,7 +58,7 @@ use skein_engine::{
         lower::{lower_metrics, lower_search},
         metrics_merge::MetricsMergeExec,
         newest_results::NewestResultsExec,
-        run_metrics::{MetricsPlan, OperandPlan, PlanRunner, run_operands},
+        run_metrics::{MetricsPlan, OperandPlan, PlanRunner, for_compare, run_operands},
         run_search::{SearchProgress, collect_results},
         shard::{ShardExec, sources_of},
         shard_results::{ShardResultsExec, read_by_shards},
@@ -174,6 +174,12 @@ impl Coordinator {
             .engine
             .plan_scan(tenant, &[BlockNeed::around(window)], evaluated, &*self.remote)
             .await?;
+        let shards = self.shards_of(&scan)?;
+        Ok((scan, shards))
+    }
+
+    fn shards_of(&self, scan: &PlannedScan) -> Result<Vec<QueryShard>> {
+        let tenant = &scan.plan.tenant;
         let blocks: Vec<_> =
             scan.blocks.iter().map(|block| (block.meta().id, block.meta().data_bytes)).collect();
         let workers = self.peers.usable(worker_names(&*self.workers)?);
@@ -181,7 +187,7 @@ impl Coordinator {
         if let Some(indexed) = &scan.plan.indexed {
             deal_indexed(tenant, &workers, indexed, &mut shards)?;
         }
-        if scan.plan.split.is_some() {
+        if scan.plan.split.is_some() || scan.plan.trees.is_some() {
             // Always choose the same worker, so that it finds the merged traces in its cache. It
             // also has the first shard of the indexed blocks, which names their holders.
             let with_shards = || shards.iter().map(|shard| shard.worker.clone()).collect();
@@ -208,7 +214,7 @@ impl Coordinator {
                 part.segments.iter_mut().for_each(|segment| Arc::make_mut(segment).tables = None);
             }
         }
-        Ok((scan, shards))
+        Ok(shards)
     }
 
     /// Plans a search. The plan can [`run`](Self::run) once. Returns None if there is nothing to
@@ -234,9 +240,8 @@ impl Coordinator {
     ) -> Result<Option<(Arc<dyn ExecutionPlan>, u64, ScanStats, TraceIds)>> {
         let query = skein_traceql::parse(&request.query)?;
         let order = TraceOrder::of(&query)?;
-        let (mut scan, shards) =
+        let (scan, shards) =
             self.plan_shards(tenant, request.window, Evaluated::TracesOf(&request.query)).await?;
-        scan.plan.read_only_fields_of(&request.query);
         let partitions = self.engine.partitions();
         let lower = |sources| Ok(lower_search(query.clone(), sources, request, partitions)?.plan);
         let Some(results) = self.shard_results(&scan, &shards, pace, lower)? else {
@@ -267,12 +272,15 @@ impl Coordinator {
     ) -> Result<MetricsPlan> {
         let (query, detail) = evaluate::parse_request(request)?;
         let evaluated = Evaluated::by(request)?;
-        let (mut scan, shards) =
-            self.plan_shards(tenant, Some(request.intervals.window()), evaluated).await?;
-        // The weights of a sampler are in fields that the query does not name.
-        if matches!(evaluated, Evaluated::TracesOf(_)) && detail.extrapolation.is_none() {
-            scan.plan.read_only_fields_of(&request.query);
+        let needs = [BlockNeed::around(Some(request.intervals.window()))];
+        let mut scan = self.engine.plan_scan(tenant, &needs, evaluated, &*self.remote).await?;
+        // Workers of 0.4.0 reject a plan that counts trees apart.
+        if evaluated == Evaluated::Traces && !self.workers.has_older_sql_revision() {
+            let sources = Arc::new(scan.sources(self.resolver.clone()));
+            let sources = for_compare(sources, request, &self.pool()).await?;
+            (scan.plan, scan.read) = (sources.plan().clone(), sources.metrics.snapshot());
         }
+        let shards = self.shards_of(&scan)?;
         let (intervals, partitions) = (request.intervals, self.engine.partitions());
         let mut operands: Vec<OperandPlan> = Vec::new();
         for (key, (pipeline, function)) in distinct_operands(&query) {

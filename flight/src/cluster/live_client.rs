@@ -36,7 +36,8 @@ use skein_source::{
     SourceRef,
     live::{ArrivalListing, Arrivals, ListedHeadBlock, LiveListing, LiveTraces, RemoteLive},
     outline::LiveOutline,
-    scan_plan::{LiveAt, LiveRef},
+    remote::{RemoteSource, is_complete},
+    scan_plan::LiveAt,
 };
 use skein_spans::{BlockId, TraceId};
 use skein_wire::{
@@ -46,7 +47,7 @@ use skein_wire::{
 use tokio::time::timeout;
 use tonic::{Streaming, codegen::http::HeaderMap, metadata::MetadataMap};
 
-use super::{holders::Holders, threads::with_rule_header};
+use super::{holders::Holders, lease::WorkerLease, threads::with_rule_header};
 use crate::cluster::messages::{
     ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, LOGS, MESSAGE_BYTES_MAX, OUTLINE, TAG_NAMES,
     TAG_VALUES, TRACE, TRACES, add_names, block_id_from_bytes, block_ids_from_bytes,
@@ -57,6 +58,9 @@ use crate::cluster::messages::{
 /// The largest block in one answer. A head block, the live spans that will become one block, is
 /// smaller. A corrupt length must not allocate more.
 const BLOCK_BYTES_MAX: u64 = 4 << 30;
+
+/// The name under which received spans are reserved.
+const FETCHED: &str = "live spans of another process";
 
 /// Reads the live spans of all workers of a cluster.
 #[derive(Debug, Clone)]
@@ -84,13 +88,25 @@ impl LiveClient {
         action: &str,
         body: Bytes,
     ) -> Result<T> {
-        let (mut pieces, mut json) = (self.ask_bytes(worker, action, body).await?, Vec::new());
         let memory = Reservation::new("a peer response", &self.pools.new_pool());
+        let json = self.ask_whole(worker, action, body, &memory).await?;
+        from_json(&json).map_err(|_| cut_short(worker))
+    }
+
+    /// Asks one worker, and joins the messages of its answer in `memory`.
+    pub(super) async fn ask_whole(
+        &self,
+        worker: &str,
+        action: &str,
+        body: Bytes,
+        memory: &Reservation,
+    ) -> Result<Vec<u8>> {
+        let (mut pieces, mut whole) = (self.ask_bytes(worker, action, body).await?, Vec::new());
         while let Some(piece) = pieces.next_bytes().await? {
             memory.grow(piece.len())?;
-            json.extend_from_slice(&piece);
+            whole.extend_from_slice(&piece);
         }
-        from_json(&json).map_err(|_| pieces.cut_short())
+        Ok(whole)
     }
 
     /// Returns the attributes and times of a listed head block. Errors: `Unavailable`.
@@ -200,32 +216,53 @@ impl LiveClient {
         Ok(listing)
     }
 
+    /// Leases spans. Span keys, and the spans of other versions, arrive at once as a block.
     async fn fetch(
         &self,
         worker: &str,
         tenant: &TenantId,
-        request: TracesRequest,
+        mut request: TracesRequest,
     ) -> Result<Option<SourceRef>> {
-        let pieces = self.ask(worker, TRACES, request).await?;
-        read_block(pieces, tenant, &self.pools.new_pool()).await.map(|(source, _)| source)
+        let pool = self.pools.new_pool();
+        if request.keys_only || !self.workers.understands_plans(worker) {
+            let pieces = self.ask(worker, TRACES, request).await?;
+            return Ok(read_block(pieces, tenant, &pool).await?.0);
+        }
+        let lease = WorkerLease::new(self.clone(), worker, tenant);
+        request.lease = lease.name.lease.clone();
+        let mut pieces = self.ask(worker, TRACES, request).await?;
+        let first = pieces.next::<BlockPiece>().await?.ok_or_else(|| cut_short(worker))?;
+        if first.data.is_empty() {
+            lease.discard();
+            return Ok(read_block_from(first, pieces, tenant, &pool).await?.0);
+        }
+        let (memory, mut description) = (Reservation::new(FETCHED, &pool), first.data.to_vec());
+        while let Some(piece) = pieces.next::<BlockPiece>().await? {
+            memory.grow(piece.data.len())?;
+            description.extend_from_slice(&piece.data);
+        }
+        if !is_complete(&description) {
+            return Err(cut_short(worker));
+        }
+        Ok(Some(Arc::new(RemoteSource::open(&description, Box::new(lease), memory)?)))
     }
 
-    /// `fields` is a request that says only which fields the spans need.
     async fn fetch_traces(
         &self,
         tenant: &TenantId,
         block: BlockId,
         at: &LiveAt,
         ids: Option<&[u128]>,
-        fields: TracesRequest,
+        keys_only: bool,
     ) -> Result<Vec<SourceRef>> {
         let request = |trace_ids| TracesRequest {
             tenant: tenant.to_string(),
             block: block_ids_to_bytes(&[block]),
             version: at.version,
             all: ids.is_none(),
+            keys_only,
+            lease: String::new(),
             trace_ids,
-            ..fields.clone()
         };
         let Some(ids) = ids else {
             return Ok(self
@@ -293,14 +330,14 @@ impl Pieces {
         piece.map(decode).transpose().map_err(|e| e.context(format_args!("worker {}", self.worker)))
     }
 
-    /// Returns the error for an answer that ends too early, as when the worker stops.
-    fn cut_short(&self) -> Error {
-        Error::unavailable(format!("worker {}: truncated response", self.worker))
-    }
-
     fn corrupt(&self, what: &str) -> Error {
         Error::internal(format!("worker {}: {what}", self.worker))
     }
+}
+
+/// Returns the error for an answer that ends too early, as when the worker stops.
+pub(super) fn cut_short(worker: &str) -> Error {
+    Error::unavailable(format!("worker {worker}: truncated response"))
 }
 
 fn add_piece(listing: &mut LiveListing, piece: LivePiece, worker: &Arc<str>) -> Result<()> {
@@ -344,14 +381,23 @@ async fn read_block(
     pool: &Pool,
 ) -> Result<(Option<SourceRef>, Vec<BlockId>)> {
     let Some(first) = pieces.next::<BlockPiece>().await? else {
-        return Err(pieces.cut_short());
+        return Err(cut_short(&pieces.worker));
     };
+    read_block_from(first, pieces, tenant, pool).await
+}
+
+async fn read_block_from(
+    first: BlockPiece,
+    mut pieces: Pieces,
+    tenant: &TenantId,
+    pool: &Pool,
+) -> Result<(Option<SourceRef>, Vec<BlockId>)> {
     let recent_blocks = block_ids_from_bytes(&first.recent_blocks)?;
     let Some(header) = first.header else { return Ok((None, recent_blocks)) };
     if header.data_bytes.saturating_add(header.index_bytes) > BLOCK_BYTES_MAX {
         return Err(pieces.corrupt("a block is too large"));
     }
-    let memory = Reservation::new("live spans of another process", pool);
+    let memory = Reservation::new(FETCHED, pool);
     memory.grow(usize::try_from(header.data_bytes + header.index_bytes).unwrap_or(usize::MAX))?;
     let (mut data, mut index) = (BytesMut::new(), BytesMut::new());
     while let Some(piece) = pieces.next::<BlockPiece>().await? {
@@ -362,7 +408,7 @@ async fn read_block(
         }
     }
     if data.len() as u64 != header.data_bytes || index.len() as u64 != header.index_bytes {
-        return Err(pieces.cut_short());
+        return Err(cut_short(&pieces.worker));
     }
     let source = open(header, data.freeze(), index.freeze(), tenant, memory).await?;
     Ok((Some(source), recent_blocks))
@@ -419,7 +465,7 @@ impl RemoteLive for LiveClient {
         at: &LiveAt,
         ids: Option<&[u128]>,
     ) -> Result<Vec<SourceRef>> {
-        self.fetch_traces(tenant, block, at, ids, TracesRequest::default()).await
+        self.fetch_traces(tenant, block, at, ids, false).await
     }
 
     async fn span_keys(
@@ -429,19 +475,7 @@ impl RemoteLive for LiveClient {
         at: &LiveAt,
         ids: &[u128],
     ) -> Result<Vec<SourceRef>> {
-        let fields = TracesRequest { keys_only: true, ..TracesRequest::default() };
-        self.fetch_traces(tenant, block, at, Some(ids), fields).await
-    }
-
-    async fn fields_of(
-        &self,
-        tenant: &TenantId,
-        name: &LiveRef,
-        ids: &[u128],
-        query: &str,
-    ) -> Result<Vec<SourceRef>> {
-        let fields = TracesRequest { query: query.to_owned(), ..TracesRequest::default() };
-        self.fetch_traces(tenant, name.id, &name.at, Some(ids), fields).await
+        self.fetch_traces(tenant, block, at, Some(ids), true).await
     }
 
     async fn whole_traces(&self, tenant: &TenantId, ids: &[TraceId]) -> Result<LiveTraces> {

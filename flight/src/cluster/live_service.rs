@@ -22,11 +22,12 @@ use skein_wire::peers::decode;
 
 use crate::cluster::{
     analyses::Analyst,
+    lease::LeaseName,
     messages::{
-        ANALYSIS, ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, OUTLINE, PIECE_BYTES, STORED_TAGS,
-        TAG_NAMES, TAG_VALUES, TRACE, TRACES, block_id_from_bytes, block_ids_from_bytes,
-        block_ids_to_bytes, cost_of, names_request, pieces, scope_number, to_json,
-        trace_ids_from_bytes, trace_ids_to_bytes, values_request,
+        ANALYSIS, ARRIVALS, COLUMNS, IDS_PER_MESSAGE, LIVE, OUTLINE, PIECE_BYTES, READ, RELEASE,
+        STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, block_id_from_bytes,
+        block_ids_from_bytes, block_ids_to_bytes, cost_of, from_json, names_request, pieces,
+        scope_number, to_json, trace_ids_from_bytes, trace_ids_to_bytes, values_request,
     },
     stored_tags,
 };
@@ -56,7 +57,8 @@ impl LiveService {
         Some(match action {
             LIVE => (LIVE, async { self.live(decode(body)?) }.await),
             TRACES => (TRACES, async { self.traces(decode(body)?).await }.await),
-
+            READ => (READ, self.read(&body)),
+            RELEASE => (RELEASE, self.release(&body)),
             TRACE => (TRACE, async { self.trace(decode(body)?).await }.await),
             ARRIVALS => (ARRIVALS, async { self.arrivals(decode(body)?) }.await),
             COLUMNS => (COLUMNS, async { self.columns(decode(body)?) }.await),
@@ -102,14 +104,19 @@ impl LiveService {
         let ids = if request.all { None } else { Some(trace_ids_from_bytes(&request.trace_ids)?) };
         let (tenant, block) =
             (TenantId::parse(&request.tenant)?, block_id_from_bytes(&request.block)?);
-        // A query in the syntax of a later version gets whole spans.
-        if let Some(ids) = &ids
-            && !request.query.is_empty()
-            && let Ok(query) = skein_traceql::parse(&request.query)
-        {
-            let objects =
-                self.engine.live_fields(&tenant, block, request.version, ids, &query).await?;
-            return Ok(encoded(block_pieces(objects, &[])));
+        if !request.lease.is_empty() {
+            let description = self.engine.lease_live(
+                &tenant,
+                block,
+                request.version,
+                ids.as_deref(),
+                &request.lease,
+            )?;
+            let piece = |data| BlockPiece { data, ..BlockPiece::default() };
+            return Ok(match description {
+                Some(description) => encoded(slices(description).map(piece)),
+                None => encoded(block_pieces(None, &[])),
+            });
         }
         let objects = self.engine.live_traces(
             &tenant,
@@ -119,6 +126,17 @@ impl LiveService {
             request.keys_only,
         )?;
         Ok(encoded(block_pieces(objects, &[])))
+    }
+
+    fn read(&self, body: &[u8]) -> Result<Pieces> {
+        let (LeaseName { tenant, lease }, read) = from_json(body)?;
+        self.engine.read_leased(&TenantId::parse(&tenant)?, &lease, read).map(sliced)
+    }
+
+    fn release(&self, body: &[u8]) -> Result<Pieces> {
+        let LeaseName { tenant, lease } = from_json(body)?;
+        self.engine.release_live(&TenantId::parse(&tenant)?, &lease);
+        Ok(Box::new(std::iter::empty()))
     }
 
     fn outline(&self, request: TracesRequest) -> Result<Pieces> {

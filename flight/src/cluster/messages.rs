@@ -17,6 +17,10 @@ use tonic::metadata::MetadataMap;
 pub const LIVE: &str = "skein.live";
 /// The action that returns traces of a listed head block.
 pub const TRACES: &str = "skein.traces";
+/// The action that returns columns of leased spans.
+pub const READ: &str = "skein.read";
+/// The action that ends a lease.
+pub const RELEASE: &str = "skein.release";
 /// The action that returns all live spans of some traces.
 pub const TRACE: &str = "skein.trace";
 /// The action that lists the traces that got spans since the last question.

@@ -21,6 +21,7 @@
 //! | [`codec`] | encodes the engine's plan nodes |
 //! | [`messages`] | the actions for questions about live spans, and conversions of their messages |
 //! | `live_service`, [`live_client`] | answer and ask these questions |
+//! | `lease` | reads columns of the live spans that a worker keeps for a query |
 //! | `holders` | waits until each log that a query needs has an answer |
 //! | `retries` | runs a query again if a worker fails or turns slow |
 //! | `stored_tags` | has queriers read the names and values in blocks |
@@ -41,6 +42,7 @@ pub mod coordinator;
 pub mod erasure;
 mod explain;
 mod holders;
+mod lease;
 pub mod live_client;
 mod live_service;
 pub mod messages;
@@ -56,7 +58,7 @@ pub mod worker;
 
 /// The version of the protocol between processes, which each of them names in gossip. Plans go only
 /// to workers with the same number. Raise it once per release if plans or their results change in
-/// form or meaning, which includes a new version of DataFusion.
+/// form or meaning, which includes a new version of DataFusion. The same holds for leases.
 ///
 /// Processes of protocol 1 do not read the number. So their plans must still run on this version.
 pub const PROTOCOL: u32 = 2;

@@ -123,7 +123,6 @@ mod tests {
             traces: [SPLIT].into(),
             live: plan.live.clone(),
             blocks: plan.blocks.clone().into(),
-            query: None,
         });
         SourceSet::new(plan, Arc::new(NeverOpened))
     }

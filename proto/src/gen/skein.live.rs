@@ -51,9 +51,9 @@ pub struct TracesRequest {
     /// True if the spans need only their ids and times. Earlier versions send whole spans anyway.
     #[prost(bool, tag = "6")]
     pub keys_only: bool,
-    /// If not empty, the spans of `trace_ids` need only the fields of this TraceQL query. Earlier versions ignore it.
+    /// If not empty, the spans are kept under this name, and only described. Earlier versions send a block anyway.
     #[prost(string, tag = "7")]
-    pub query: ::prost::alloc::string::String,
+    pub lease: ::prost::alloc::string::String,
 }
 /// Asks for traces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -112,7 +112,7 @@ pub struct ColumnsPiece {
     pub columns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A part of a block. The header comes first, then the bytes of the data file and of the index, in
-/// order. An answer without a header means that there are no spans.
+/// order. An answer without a header has the description of leased spans in `data`, or no spans.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockPiece {
     /// The description of the block that follows.

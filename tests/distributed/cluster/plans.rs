@@ -210,12 +210,7 @@ async fn scans_run_where_their_live_spans_are() {
     assert_eq!(fetches(), 0, "each worker reads its own live spans");
     search(&*cluster, "{ }", 1000, None).await;
     let for_merging = fetches();
-    // Workers 0 and 2 have duplicates, which are fetched again with all fields.
-    let each = [0, 1, 2].map(|at| cluster.nodes[at].fetches());
-    assert!(
-        [[0, 1, 2], [2, 0, 2], [2, 1, 0]].contains(&each),
-        "one worker fetches the parts of split traces from the two others: {each:?}"
-    );
+    assert_eq!(for_merging, 2, "one worker fetches the parts of split traces from the two others");
     search(&*cluster, "{ }", 1000, None).await;
     assert_eq!(fetches(), 2 * for_merging, "no other spans are fetched");
     rows(&cluster, "bare scan", undivided).await;
@@ -324,43 +319,4 @@ async fn the_coordinator_reads_indexes_and_the_workers_read_spans() {
     let after = cluster.bytes_read();
     assert_eq!(after[0], before[0]);
     assert!(after[1..].iter().sum::<u64>() > 0);
-}
-
-#[tokio::test]
-async fn live_parts_are_sent_only_with_the_fields_of_the_query() {
-    const PROMPT_BYTES: u64 = 64 << 10;
-    // Each worker has a span of the same trace, with a prompt in the span and one in an event.
-    let part = |id: u64| {
-        let mut random = skein_testkit::random::Random::new(id);
-        let mut prompt = || {
-            let letters = (0..PROMPT_BYTES).map(|_| char::from(b'0' + random.below(64) as u8));
-            attribute("prompt", Value::StringValue(letters.collect()))
-        };
-        let mut resource = span(1, id);
-        let own = &mut resource.scope_spans[0].spans[0];
-        own.attributes.push(prompt());
-        own.events.push(Default::default());
-        own.events.last_mut().unwrap().attributes.push(prompt());
-        set_with(vec![resource])
-    };
-    let live = [1, 2, 3].map(part).to_vec();
-    let cluster = TestCluster::start(live.clone(), Vec::new()).await;
-    let alone = one_process(live, Vec::new()).await;
-    let sent = || -> u64 {
-        let families = cluster.nodes.iter().flat_map(|node| node.registry.gather());
-        let bytes = families.filter(|it| it.name() == "skein_worker_live_bytes_total");
-        bytes.map(|it| it.get_metric()[0].get_counter().get_value() as u64).sum()
-    };
-    for (query, prompts) in [
-        ("{ } > { span.region != nil }", 0),
-        ("{ } | select(span.prompt)", 2),
-        ("{ event.prompt != nil }", 2),
-        ("{ span.prompt != nil } | select(event.prompt)", 4),
-    ] {
-        let before = sent();
-        let found = search(&*cluster, query, 20, None).await;
-        assert!(found.len() == 1 && found == search(&alone, query, 20, None).await, "{query}");
-        // Six of each eight bits are random.
-        assert_eq!((sent() - before) / (PROMPT_BYTES * 3 / 4), prompts, "{query}");
-    }
 }

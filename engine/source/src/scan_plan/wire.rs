@@ -11,7 +11,8 @@ use skein_base::{error::Error, tenant::TenantId};
 use skein_spans::{BlockId, TraceId};
 
 use super::{
-    DuplicateRows, LiveRef, ScanPlan, SplitPlan, TraceIds, packed_ids, trace_ids, union_of,
+    DuplicateRows, LiveRef, ScanPlan, SplitPlan, TraceIds, TreePlan, packed_ids, trace_ids,
+    union_of,
 };
 use crate::indexed::IndexedPart;
 
@@ -32,6 +33,9 @@ pub(super) struct Sources {
     /// Released versions reject a plan with this field, instead of counting these spans twice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     duplicates: Vec<DuplicateRows>,
+    /// They reject this one too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trees: Option<Arc<TreePlan>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,9 +48,6 @@ enum Name {
     Merged {
         #[serde(with = "packed_ids")]
         traces: Vec<TraceId>,
-        /// Released versions ignore unknown fields here, and fetch whole spans.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        query: Option<String>,
     },
 }
 
@@ -60,7 +61,7 @@ fn by_kind(names: Vec<Name>) -> (Vec<LiveRef>, Vec<BlockId>, Vec<TraceIds>) {
         match name {
             Name::Live(head_block) => live.push(head_block),
             Name::Block { id } => blocks.push(id),
-            Name::Merged { traces, .. } => merged.push(TraceIds::from(traces)),
+            Name::Merged { traces } => merged.push(TraceIds::from(traces)),
         }
     }
     (live, blocks, merged)
@@ -68,16 +69,25 @@ fn by_kind(names: Vec<Name>) -> (Vec<LiveRef>, Vec<BlockId>, Vec<TraceIds>) {
 
 impl From<ScanPlan> for Sources {
     fn from(plan: ScanPlan) -> Self {
-        let ScanPlan { tenant, live, blocks, indexed, split, left_out, duplicates, deletions } =
-            plan;
+        let ScanPlan {
+            tenant,
+            live,
+            blocks,
+            indexed,
+            split,
+            left_out,
+            duplicates,
+            deletions,
+            trees,
+        } = plan;
         let (mut names, mut merged_from) = (names_of(live, &blocks), Vec::new());
-        if let Some(SplitPlan { traces, live, blocks, query }) = split {
-            let lists = [(Vec::new(), None), (Vec::new(), None), (traces.to_vec(), query)];
-            names.extend(lists.map(|(traces, query)| Name::Merged { traces, query }));
+        if let Some(SplitPlan { traces, live, blocks }) = split {
+            let lists = [TraceIds::default(), TraceIds::default(), traces];
+            names.extend(lists.map(|list| Name::Merged { traces: list.to_vec() }));
             merged_from = names_of(live, &blocks);
         }
         let (tenant, left_out) = (tenant.to_string(), left_out.to_vec());
-        Self { tenant, names, left_out, merged_from, indexed, duplicates, deletions }
+        Self { tenant, names, left_out, merged_from, indexed, duplicates, deletions, trees }
     }
 }
 
@@ -85,31 +95,22 @@ impl TryFrom<Sources> for ScanPlan {
     type Error = Error;
 
     fn try_from(sources: Sources) -> Result<Self, Error> {
-        let Sources { tenant, names, left_out, merged_from, indexed, duplicates, deletions } =
+        let Sources { tenant, names, left_out, merged_from, indexed, duplicates, deletions, trees } =
             sources;
-        let query = names.iter().find_map(|name| match name {
-            Name::Merged { query, .. } => query.clone(),
-            _ => None,
-        });
         let (live, blocks, lists) = by_kind(names);
         let split = if lists.is_empty() {
             None
         } else if merged_from.is_empty() {
-            Some(split_of(&lists, live.clone(), &blocks, query))
+            Some(split_of(&lists, live.clone(), &blocks))
         } else {
             let (live, blocks, _) = by_kind(merged_from);
-            Some(split_of(&lists, live, &blocks, query))
+            Some(split_of(&lists, live, &blocks))
         };
         let (tenant, left_out) = (TenantId::parse(&tenant)?, left_out.into());
-        Ok(Self { tenant, live, blocks, indexed, split, left_out, duplicates, deletions })
+        Ok(Self { tenant, live, blocks, indexed, split, left_out, duplicates, deletions, trees })
     }
 }
 
-fn split_of(
-    lists: &[TraceIds],
-    live: Vec<LiveRef>,
-    blocks: &[BlockId],
-    query: Option<String>,
-) -> SplitPlan {
-    SplitPlan { traces: trace_ids(union_of(lists)), live, blocks: blocks.into(), query }
+fn split_of(lists: &[TraceIds], live: Vec<LiveRef>, blocks: &[BlockId]) -> SplitPlan {
+    SplitPlan { traces: trace_ids(union_of(lists)), live, blocks: blocks.into() }
 }

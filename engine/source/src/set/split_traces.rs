@@ -10,7 +10,7 @@ use super::{Opened, SourceKind, SourceSet};
 use crate::{
     SourceRef,
     scan_plan::{ScanPlan, union_of},
-    split::{Projection, SplitTraces, visit_common},
+    split::{Merged, Projection, SplitTraces, visit_common},
     stats::ScanMetrics,
 };
 
@@ -41,16 +41,33 @@ impl SourceSet {
         pool: &Pool,
     ) -> Result<Arc<Self>> {
         let (split, cache) = (self.split_traces().await?, self.resolver.split_cache());
-        let (source, digest) = split.merge_cached(traces, projection, cache, metrics, pool).await?;
-        let kind =
-            SourceKind::Merged(traces.iter().all(|&it| !split.is_live(it)).then_some(digest));
-        let opened = OnceCell::new_with(Some(Opened::new(vec![(kind, source)], Arc::default())));
-        let scan_batch = (self.merged_number(), Vec::new());
-        Ok(Arc::new(Self {
-            opened,
-            scan_batch,
+        let merged = split.merge_cached(traces, projection, cache, metrics, pool).await?;
+        Ok(self.of_merged(merged, Vec::new()))
+    }
+
+    /// Works like [`merge_batch`](Self::merge_batch) if a cached merge has many of `traces` as they are
+    /// now, and removes these from the list. The set [excludes](Self::excluded_rows) its other traces.
+    pub async fn cached_batch(
+        &self,
+        traces: &mut Vec<usize>,
+        projection: Projection<'_>,
+    ) -> Result<Option<Arc<Self>>> {
+        let (split, cache) = (self.split_traces().await?, self.resolver.split_cache());
+        Ok(split
+            .take_cached(traces, projection, cache)
+            .map(|(merged, others)| self.of_merged(merged, others)))
+    }
+
+    /// `excluded` ascends, and includes all deleted traces.
+    fn of_merged(&self, merged: Merged, excluded: Vec<Range<usize>>) -> Arc<Self> {
+        let kind = SourceKind::Merged((!merged.has_live_spans).then_some(merged.digest));
+        let mut opened = Opened::new(vec![(kind, merged.source as SourceRef)], Arc::default());
+        opened.skipped_rows[0] = excluded.into();
+        Arc::new(Self {
+            opened: OnceCell::new_with(Some(opened)),
+            scan_batch: (self.merged_number(), Vec::new()),
             ..self.over(ScanPlan::empty(self.tenant().clone()))
-        }))
+        })
     }
 
     /// Works like [`merge_batch`](Self::merge_batch) for the traces `ids`, and returns the source.
@@ -63,7 +80,7 @@ impl SourceSet {
     ) -> Result<SourceRef> {
         let (split, cache) = (self.split_traces().await?, self.resolver.split_cache());
         let traces = split.within(&Ranges::from_iter([crate::indexed::ALL_SECONDS]), Some(ids));
-        Ok(split.merge_cached(&traces, projection, cache, metrics, pool).await?.0)
+        Ok(split.merge_cached(&traces, projection, cache, metrics, pool).await?.source)
     }
 
     /// Returns a set for a scan of single spans in `seconds`, which merges only traces with duplicates.
@@ -73,20 +90,29 @@ impl SourceSet {
         seconds: Range<u64>,
         pool: &Pool,
     ) -> Result<Arc<Self>> {
-        let Some(split) = &self.plan.split else { return Ok(self.clone()) };
-        let fetched;
-        let split = if self.opened.initialized() {
-            self.split_traces().await?
-        } else {
-            let parts = self.resolver.resolve_span_keys(&self.plan).await?;
-            fetched = SplitTraces::of(union_of([&split.traces]), parts.into());
-            &fetched
-        };
+        if self.plan.split.is_none() {
+            return Ok(self.clone());
+        }
+        let mut fetched = None;
+        let split = self.split_keys(&mut fetched).await?;
         let traces = split.within(&Ranges::from_iter([seconds]), None);
         let merged = split
             .with_duplicates(&traces, self.resolver.split_cache(), &self.metrics, pool)
             .await?;
         Ok(Arc::new(self.merging_only(split, &merged)))
+    }
+
+    /// Returns the split traces with at least their span keys. Unless the set is open, they are `fetched`.
+    pub(super) async fn split_keys<'a>(
+        &'a self,
+        fetched: &'a mut Option<SplitTraces>,
+    ) -> Result<&'a SplitTraces> {
+        if self.opened.initialized() {
+            return self.split_traces().await;
+        }
+        let parts = self.resolver.resolve_span_keys(&self.plan).await?;
+        let ids = union_of(self.plan.split.iter().map(|split| &split.traces));
+        Ok(&*fetched.insert(SplitTraces::of(ids, parts.into())))
     }
 
     /// Returns a set that reads all traces of `split` in place, except the `merged` ones.

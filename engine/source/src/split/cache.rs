@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use skein_base::{
@@ -12,7 +12,7 @@ use skein_base::{
     error::Result,
 };
 
-use crate::MemorySource;
+use super::Merged;
 
 /// The memory of an entry besides its content.
 const ENTRY_BYTES: usize = 256;
@@ -20,10 +20,17 @@ const ENTRY_BYTES: usize = 256;
 /// The memory of a verdict, in a table that is half empty.
 const VERDICT_BYTES: u64 = 18;
 
+/// A merge can be found by this many of its traces.
+const SAMPLES_PER_MERGE: usize = 16;
+/// The most of these samples for all merges. They take about half a megabyte.
+const SAMPLES_MAX: usize = 1 << 14;
+
 /// Merged traces, and what is known about duplicates.
 #[derive(Debug)]
 pub struct SplitCache {
-    pub(super) merged: CountedCache<u64, Arc<MemorySource>>,
+    pub(super) merged: CountedCache<u64, Merged>,
+    /// The digests of some merged traces, each with that of its latest merge.
+    samples: Mutex<HashMap<u64, u64>>,
     /// The span keys of the parts of oversized traces.
     pub(super) keys: Lists,
     /// The seconds and the duplicates of these parts. They are apart, so that keys do not evict them.
@@ -76,15 +83,39 @@ impl SplitCache {
     pub fn new(merged_bytes: u64, duplicates_bytes: u64) -> Self {
         let sixteenth = duplicates_bytes / 16;
         Self {
-            merged: least_recently_used(merged_bytes, |spans: &Arc<MemorySource>| {
-                spans.memory_bytes()
+            merged: least_recently_used(merged_bytes, |merged: &Merged| {
+                merged.source.memory_bytes() + size_of_val(&*merged.traces)
             }),
+            samples: Mutex::default(),
             keys: Lists::new(7 * sixteenth),
             results: Lists::new(sixteenth),
             verdicts: Mutex::default(),
             verdicts_max: (4 * sixteenth / VERDICT_BYTES) as usize,
             duplicates_bytes,
         }
+    }
+
+    /// Keeps a merge. `traces` are its digests in the order of its batch.
+    pub(super) fn add_merge(&self, merged: Merged, traces: &[u64]) {
+        let (digest, step) = (merged.digest, traces.len().div_ceil(SAMPLES_PER_MERGE).max(1));
+        self.merged.insert(digest, merged);
+        let mut samples = self.samples.lock();
+        if samples.len() >= SAMPLES_MAX {
+            samples.clear();
+        }
+        samples.extend(traces.iter().step_by(step).map(|&trace| (trace, digest)));
+    }
+
+    /// Returns merges that have some of the traces with these digests.
+    pub(super) fn merges_with(&self, traces: &[u64]) -> Vec<Merged> {
+        let (samples, mut seen) = (self.samples.lock(), HashSet::new());
+        let digests: Vec<u64> = traces
+            .iter()
+            .filter_map(|it| samples.get(it).copied())
+            .filter(|&it| seen.insert(it))
+            .collect();
+        drop(samples);
+        digests.iter().filter_map(|it| self.merged.get(it)).collect()
     }
 
     /// Returns whether the trace with this digest may have duplicates, if that is known.

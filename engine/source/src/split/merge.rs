@@ -1,10 +1,6 @@
 //! Merges the parts of traces into a source in memory, with only the columns that a query needs.
 
-use std::{
-    collections::BTreeSet,
-    hash::{DefaultHasher, Hash, Hasher},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
     array::{ArrayRef, BooleanArray, Int64Array},
@@ -23,9 +19,7 @@ use skein_spans::{
     schema::{Column, EventColumn, RareField},
 };
 
-use super::{
-    GroupParts, PartSource, SplitCache, SplitTraces, duplicates::span_keys, reads_at_once,
-};
+use super::{GroupParts, PartSource, SplitTraces, duplicates::span_keys, reads_at_once};
 use crate::{MemorySource, SourceRef, stats::ScanMetrics};
 
 /// Returns the columns that a query would read from a source, and the parts of its events.
@@ -144,51 +138,6 @@ impl SplitTraces {
         drop(builder);
         memory.settle(set.memory_bytes() + MemorySource::order_bytes(&set))?;
         Ok(Arc::new(MemorySource::new(set).holding(memory)))
-    }
-
-    /// Works like [`merge`](Self::merge), but keeps the result in `cache`. Also returns a digest that
-    /// only merges with the same content have.
-    pub(crate) async fn merge_cached(
-        &self,
-        traces: &[usize],
-        projection: Projection<'_>,
-        cache: &SplitCache,
-        metrics: &ScanMetrics,
-        pool: &Pool,
-    ) -> Result<(Arc<MemorySource>, u64)> {
-        let digest = self.digest(traces, projection);
-        if let Some(known) = cache.merged.look_up(&digest) {
-            return Ok((known, digest));
-        }
-        let merged = self.merge(traces, projection, metrics, pool).await?;
-        cache.merged.insert(digest, Arc::new(merged.for_cache()));
-        Ok((merged, digest))
-    }
-
-    fn digest(&self, traces: &[usize], projection: Projection<'_>) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        for GroupParts { at, source, traces, .. } in self.row_groups(traces) {
-            let (own, (columns, events)) = (&self.sources[at], columns_of(&source, projection));
-            // In fetched live spans, a column that keys share has only those of the query.
-            let is_shared = |it: &Column| {
-                matches!(
-                    it,
-                    Column::Rest
-                        | Column::RestOf(_)
-                        | Column::Events
-                        | Column::Links
-                        | Column::NestedOf(..)
-                )
-            };
-            let query = own.query.as_deref().filter(|_| columns.iter().any(is_shared));
-            (own.id, own.version, own.revision(), query, traces.len()).hash(&mut hasher);
-            traces.iter().for_each(|&trace| self.ids()[trace].hash(&mut hasher));
-            // The numbers of the columns of fetched live spans depend on which traces were fetched.
-            columns
-                .iter()
-                .for_each(|&column| source.schema().field(column, &events).hash(&mut hasher));
-        }
-        hasher.finish()
     }
 
     /// Reads `projection` of each of `groups`, and adds the trace ids.

@@ -19,8 +19,6 @@ pub struct PartSource {
     pub serial: Option<u64>,
     /// Traces that begin in these rows do not count.
     pub hidden: Ranges,
-    /// If set, the spans may have only the fields of this TraceQL query.
-    pub query: Option<Arc<str>>,
     /// The spans.
     pub spans: SourceRef,
 }
@@ -29,7 +27,7 @@ impl PartSource {
     /// Takes all traces of a block, or of other spans for which no results are cached.
     pub fn of(spans: SourceRef) -> Self {
         let id = spans.block().map(|block| block.meta().id).unwrap_or_default();
-        Self { id, version: None, serial: None, hidden: Ranges::default(), query: None, spans }
+        Self { id, version: None, serial: None, hidden: Ranges::default(), spans }
     }
 
     pub(super) fn revision(&self) -> u32 {

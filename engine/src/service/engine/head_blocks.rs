@@ -17,13 +17,6 @@ pub(super) struct HeadBlocks<'a> {
 }
 
 impl HeadBlocks<'_> {
-    /// Returns the way to a head block that must be fetched.
-    fn remote_of(&self, name: &LiveRef) -> Option<&dyn RemoteLive> {
-        let is_here =
-            self.own == Some(&*name.at.worker) || self.pinned.iter().any(|it| it.0 == *name);
-        self.remote.filter(|_| !is_here)
-    }
-
     /// Returns a head block as one source. With `only`, another process sends just these traces, in any
     /// number of sources. Errors: `Unavailable`, also if the version is gone.
     pub(super) async fn open(
@@ -35,12 +28,9 @@ impl HeadBlocks<'_> {
         if let Some((_, source)) = self.pinned.iter().find(|(pinned, _)| pinned == name) {
             return Ok(vec![source.clone()]);
         }
-        match (self.remote_of(name), only) {
+        match (self.remote.filter(|_| self.own != Some(&*name.at.worker)), only) {
             (Some(remote), Some((ids, Evaluated::Spans))) => {
                 remote.span_keys(tenant, name.id, &name.at, ids).await
-            }
-            (Some(remote), Some((ids, Evaluated::TracesOf(query)))) => {
-                remote.fields_of(tenant, name, ids, query).await
             }
             (Some(remote), only) => {
                 remote.traces(tenant, name.id, &name.at, only.map(|it| it.0)).await
@@ -49,8 +39,8 @@ impl HeadBlocks<'_> {
         }
     }
 
-    /// Returns the parts of the traces `ids` in a head block. Fetched spans have only what is
-    /// `evaluated`: for single spans, their ids and starts. Errors: those of [`open`](Self::open).
+    /// Returns the parts of the traces `ids` in a head block. For [`Evaluated::Spans`], they may have
+    /// only the ids and starts of their spans. Errors: those of [`open`](Self::open).
     pub(super) async fn parts(
         &self,
         tenant: &TenantId,
@@ -58,14 +48,9 @@ impl HeadBlocks<'_> {
         ids: &[u128],
         evaluated: Evaluated<'_>,
     ) -> Result<Vec<PartSource>> {
-        let query = match evaluated {
-            Evaluated::TracesOf(query) if self.remote_of(name).is_some() => Some(query),
-            _ => None,
-        };
         let part = |spans| PartSource {
             id: name.id,
             version: Some(name.at.version),
-            query: query.map(Into::into),
             ..PartSource::of(spans)
         };
         Ok(self.open(tenant, name, Some((ids, evaluated))).await?.into_iter().map(part).collect())

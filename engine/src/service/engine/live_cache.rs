@@ -20,7 +20,7 @@ use skein_source::{
 };
 use skein_spans::BlockId;
 
-use super::listed_spans::ListedSpans;
+use super::{leases::Leases, listed_spans::ListedSpans};
 
 /// The queries of rules may read a version of live spans that was ordered this long ago. They run
 /// one after another while spans arrive. Each new version would be ordered and its split traces
@@ -107,13 +107,14 @@ impl State {
 pub(super) struct LiveCache {
     state: Mutex<State>,
     pub(super) listed: ListedSpans,
+    pub(super) leases: Leases,
     bytes_max: u64,
 }
 
 impl LiveCache {
     pub(super) fn new(bytes_max: u64) -> Self {
         let listed = ListedSpans::new(bytes_max.saturating_mul(LISTED_FACTOR));
-        Self { state: Mutex::default(), listed, bytes_max }
+        Self { state: Mutex::default(), listed, leases: Leases::default(), bytes_max }
     }
 
     /// Returns the spans of `head_block` in block order. `is_listed` says that another process learns
@@ -194,6 +195,7 @@ impl LiveCache {
     /// `passed` is the time since the last call.
     pub(super) fn tidy(&self, live: &dyn LiveSpans, passed: Duration) {
         self.listed.tidy(live, passed);
+        self.leases.tidy(passed);
         let mut flushed: HashMap<TenantId, HashSet<BlockId>> = HashMap::new();
         for entry in self.state.lock().entries.iter().filter(|entry| !entry.is_flushed) {
             flushed.entry(entry.tenant.clone()).or_default().insert(entry.block);
@@ -221,6 +223,7 @@ impl LiveCache {
     pub(super) fn forget_flushed(&self, tenant: &TenantId, live: &dyn LiveSpans) {
         let left: Vec<BlockId> = live.sizes(tenant).iter().map(|size| size.block).collect();
         self.listed.forget(tenant, &left);
+        self.leases.forget(tenant, &left);
         let is_flushed = |it: &mut Entry| it.tenant == *tenant && !left.contains(&it.block);
         let gone: Vec<Entry> = self.state.lock().entries.extract_if(.., is_flushed).collect();
         drop(gone);

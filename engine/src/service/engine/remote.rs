@@ -7,8 +7,12 @@
 
 use std::{collections::BTreeSet, collections::HashSet, sync::Arc};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use skein_base::{error::Result, tenant::TenantId};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
 use skein_blocks::native::writer::{BlockObjects, write_block};
 use skein_catalog::hidden::HiddenTraces;
 use skein_query::{
@@ -18,22 +22,22 @@ use skein_source::{
     MemorySource, SourceRef,
     live::{LiveHeadBlock, LiveListing, LiveTraces, RemoteLive, outdated},
     outline::{LiveOutline, size_of_sources, times_of},
+    remote::{ColumnRead, LeasedSpans},
     split::add_common,
-    split::{PartSource, SplitTraces, merge_traces, only_span_keys},
+    split::{merge_traces, only_span_keys},
     stats::ScanMetrics,
 };
 use skein_spans::{BlockId, gather::OrderedSpans, schema::ColumnPolicy, set::SpanSet};
 use skein_summary::columns::ColumnsBuilder;
-use skein_traceql::Query;
 
 use super::{
-    Engine, PlannedScan,
-    block_finder::last_second_of,
-    head_blocks::HeadBlocks,
-    local_live::live_traces,
-    split_planner::{Evaluated, columns_of},
+    Engine, PlannedScan, block_finder::last_second_of, head_blocks::HeadBlocks,
+    local_live::live_traces, split_planner::Evaluated,
 };
 use crate::{service::trace::TraceSources, service::trace::trace_in, sql::block_choice::BlockNeed};
+
+/// The name under which responses about leased spans are reserved.
+const LEASED: &str = "live spans for another process";
 
 /// The live spans of this process, for other processes.
 #[derive(Debug, Default)]
@@ -89,30 +93,38 @@ impl Engine {
         source.spans().set.only_traces(&own).map_or(Ok(None), |set| self.block_of(set))
     }
 
-    /// Works like [`live_traces`](Self::live_traces), but the spans have only their tree and the columns
-    /// with the fields of `query`. Errors: also `Exhausted`.
-    pub fn live_fields<'a>(
-        &'a self,
-        tenant: &'a TenantId,
+    /// Works like [`live_traces`](Self::live_traces), but keeps the spans as `lease`, and returns only
+    /// their description.
+    pub fn lease_live(
+        &self,
+        tenant: &TenantId,
         block: BlockId,
         version: u64,
-        ids: &'a [u128],
-        query: &'a Query,
-    ) -> BoxFuture<'a, Result<Option<BlockObjects>>> {
-        Box::pin(async move {
-            let source = self.core.live.listed(tenant, block, version)?;
-            let mut own: Vec<u128> = Vec::new();
-            add_common(ids, source.trace_index().ids(), &mut own);
-            if own.is_empty() {
-                return Ok(None);
-            }
-            let all: Vec<usize> = (0..own.len()).collect();
-            let split = SplitTraces::of(own, [PartSource::of(source)].into());
-            let projection = |source: &SourceRef| columns_of(query, source);
-            let (metrics, pool) = (ScanMetrics::default(), self.core.pools.new_pool());
-            let spans = split.merge(&all, &projection, &metrics, &pool).await?;
-            self.block_of(spans.spans().set.clone())
-        })
+        ids: Option<&[u128]>,
+        lease: &str,
+    ) -> Result<Option<Bytes>> {
+        let source = self.core.live.listed(tenant, block, version)?;
+        let Some(spans) = LeasedSpans::of(source, ids) else { return Ok(None) };
+        let (description, memory) = (spans.describe()?, self.reservation(LEASED));
+        memory.grow(description.len())?;
+        self.core.caches.live_spans.leases.add(tenant, lease, block, spans);
+        Ok(Some(memory.attach_to_bytes(description.into())))
+    }
+
+    /// Encodes columns of leased spans. Errors: `Unavailable` if the lease has ended, `Invalid`,
+    /// `Exhausted`.
+    pub fn read_leased(&self, tenant: &TenantId, lease: &str, read: ColumnRead) -> Result<Bytes> {
+        let gone =
+            || Error::unavailable("the live spans of this query are no longer available; retry");
+        let spans = self.core.caches.live_spans.leases.get(tenant, lease).ok_or_else(gone)?;
+        let memory = self.reservation(LEASED);
+        let columns = spans.read(read, &memory)?;
+        Ok(memory.attach_to_bytes(columns.into()))
+    }
+
+    /// Ends a lease.
+    pub fn release_live(&self, tenant: &TenantId, lease: &str) {
+        self.core.caches.live_spans.leases.release(tenant, lease);
     }
 
     /// Returns the live spans of the traces `ids` as a block, or None if there are none, and the

@@ -18,8 +18,7 @@ use skein_source::{
     live::RemoteLive,
     scan_plan::{LiveRef, ScanPlan, union_of},
     set::{Resolved, SourceKind, SourceResolver},
-    split::{PartSource, SplitCache, SplitTraces},
-    stats::ScanMetrics,
+    split::{PartSource, SplitCache},
 };
 use skein_spans::BlockId;
 
@@ -57,11 +56,11 @@ impl SourceResolver for Resolver {
                 .zip(live.clone())
                 .chain(self.pinned_live.clone())
                 .collect();
-            let head_blocks = HeadBlocks { pinned: &pinned, ..head_blocks };
-            let query = plan.split.as_ref().and_then(|split| split.query.as_deref());
-            let evaluated = query.map_or(Evaluated::Traces, Evaluated::TracesOf);
-            let parts = self.parts(plan, head_blocks, evaluated).await?;
-            Ok((live, self.with_whole_duplicates(plan, head_blocks, parts).await?))
+            Ok((
+                live,
+                self.parts(plan, HeadBlocks { pinned: &pinned, ..head_blocks }, Evaluated::Traces)
+                    .await?,
+            ))
         };
         let ((live, parts), blocks) =
             try_join(live, self.blocks(&plan.tenant, &plan.blocks)).await?;
@@ -117,7 +116,7 @@ impl Resolver {
         }
     }
 
-    /// Opens the sources of the split traces of `plan`. Live spans are fetched now, because their listed
+    /// Opens the sources of the split traces of `plan`. Live spans are leased now, because their listed
     /// version may be gone when a scan needs them.
     async fn parts(
         &self,
@@ -139,48 +138,6 @@ impl Resolver {
         )
         .await?;
         parts.extend(blocks.into_iter().map(|block| PartSource::of(block)).chain(live.concat()));
-        Ok(parts)
-    }
-
-    /// Fetches those of `parts` again, with all fields, that may have duplicates. Only their whole
-    /// content tells whether two spans are the same.
-    async fn with_whole_duplicates(
-        &self,
-        plan: &ScanPlan,
-        head_blocks: HeadBlocks<'_>,
-        mut parts: Vec<PartSource>,
-    ) -> Result<Vec<PartSource>> {
-        let mut ids: Vec<u128> = Vec::new();
-        for part in parts.iter().filter(|it| it.query.is_some()) {
-            ids.extend_from_slice(part.spans.traces().ids());
-        }
-        let Some(planned) = plan.split.as_ref().filter(|_| !ids.is_empty()) else {
-            return Ok(parts);
-        };
-        ids.sort();
-        ids.dedup();
-        let all: Vec<usize> = (0..ids.len()).collect();
-        let split = SplitTraces::of(ids, parts[..].into());
-        let (metrics, pool) = (ScanMetrics::default(), self.core.pools.new_pool());
-        let resent = split.with_duplicates(&all, &self.core.caches.split, &metrics, &pool).await?;
-        let mut wanted: Vec<(&LiveRef, Vec<u128>)> = Vec::new();
-        for name in &planned.live {
-            for part in parts.iter_mut().filter(|it| it.id == name.id && it.query.is_some()) {
-                let place = |&trace: &usize| {
-                    let id = split.ids()[trace];
-                    Some((id, part.spans.traces().rows_of(id)?.start as u64))
-                };
-                let (own, first_rows): (Vec<u128>, Vec<u64>) =
-                    resent.iter().filter_map(place).unzip();
-                part.hidden = Ranges::of(first_rows);
-                wanted.extend((!own.is_empty()).then_some((name, own)));
-            }
-        }
-        let mut fetching = Vec::new();
-        for (name, ids) in &wanted {
-            fetching.push(head_blocks.parts(&plan.tenant, name, ids, Evaluated::Traces));
-        }
-        parts.extend(try_join_all(fetching).await?.concat());
         Ok(parts)
     }
 

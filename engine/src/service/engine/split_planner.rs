@@ -31,11 +31,8 @@ use skein_source::{
     split::{OversizedTrace, PartSource, SplitTraces, TraceSize, add_common},
     stats::ScanMetrics,
 };
-use skein_spans::{
-    TraceId,
-    schema::{Column, EventColumn},
-};
-use skein_traceql::{MetricsFunction, Query};
+use skein_spans::TraceId;
+use skein_traceql::MetricsFunction;
 
 use super::{
     head_blocks::HeadBlocks,
@@ -72,13 +69,6 @@ impl<'a> Evaluated<'a> {
             Self::TracesOf(&request.query)
         })
     }
-}
-
-/// Returns the columns of `source` that have the fields of `query`.
-pub(super) fn columns_of(query: &Query, source: &SourceRef) -> (Vec<Column>, Vec<EventColumn>) {
-    let mut needs = ColumnNeeds::default();
-    query.visit_fields(&mut |field| needs.add_field(field, source));
-    needs.into()
 }
 
 /// The sources of one query.
@@ -164,7 +154,7 @@ impl SplitPlanner<'_> {
                 self.live_with(&merged).into_iter().map(|it| it.0).collect(),
                 plan.blocks[..].into(),
             );
-            plan.split = Some(SplitPlan { traces: trace_ids(merged), live, blocks, query: None });
+            plan.split = Some(SplitPlan { traces: trace_ids(merged), live, blocks });
         }
         let large: BTreeSet<u128> =
             large.into_iter().map(|it| split.ids()[it]).chain(known.iter().copied()).collect();
@@ -197,8 +187,12 @@ impl SplitPlanner<'_> {
         mut traces: Vec<usize>,
     ) -> Result<Vec<usize>> {
         let query = skein_traceql::parse(query)?;
-        let projection = |source: &SourceRef| columns_of(&query, source);
-        // Live parts in other processes have unknown sizes, and duplicates are compared whole.
+        let projection = |source: &SourceRef| {
+            let mut needs = ColumnNeeds::default();
+            query.visit_fields(&mut |field| needs.add_field(field, source));
+            (needs.columns, needs.events)
+        };
+        // Other processes send all columns of their live parts, and duplicates are compared whole.
         traces.retain(|&it| {
             (self.head_blocks.remote.is_none() || self.live_with(&[split.ids()[it]]).is_empty())
                 && split.large_bytes_in(it, &projection) <= self.core.index.whole_max.large_bytes

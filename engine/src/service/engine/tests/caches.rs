@@ -217,3 +217,30 @@ async fn listed_versions_outlive_their_eviction_and_their_flush() {
         assert_eq!([1, 4].map(spans), [None; 2]);
     }
 }
+
+#[tokio::test]
+async fn an_abandoned_lease_pins_spans_only_until_it_expires_or_they_are_erased() {
+    let tenant = TenantId::single();
+    for end in ["expiry", "erasure", "early release"] {
+        let world = Engines::new().await;
+        let settings = EngineSettings { memory_source_bytes: 0, ..EngineSettings::default() };
+        let engine = Observed::new(&world, settings).engine;
+        let live = world.live.live(&tenant).remove(0);
+        let chunk = Arc::downgrade(&live.set.chunks[0]);
+        if end == "early release" {
+            engine.release_live(&tenant, "a");
+        }
+        engine.lease_live(&tenant, live.block, live.set.version, None, "a").unwrap();
+        drop(live);
+        world.live.replace(Vec::new());
+        let pass = || engine.core.caches.live_spans.tidy(&*world.live, Duration::from_secs(300));
+        pass();
+        assert_eq!(chunk.strong_count() == 0, end == "early release");
+        if end == "erasure" {
+            engine.forget(&tenant);
+        } else {
+            pass();
+        }
+        assert_eq!(chunk.strong_count(), 0, "{end}");
+    }
+}
