@@ -216,6 +216,11 @@ fn each_span_counts_once_while_parts_and_resends_arrive_and_are_indexed() {
                     rows(&engine, "SELECT count(*) FROM spans").await,
                     [[sent.len().to_string()]]
                 );
+                let pairs = "SELECT count(*) FROM spans p JOIN spans c ON p.trace_id = c.trace_id AND p.span_id = c.parent_span_id";
+                let children = sent
+                    .iter()
+                    .filter(|it| sent.iter().any(|parent| parent.span_id == it.parent_span_id));
+                assert_eq!(rows(&engine, pairs).await, [[children.count().to_string()]]);
                 for (statement, warns) in [
                     (sizes, false),
                     (

@@ -44,7 +44,7 @@ pub struct Pass {
 pub async fn compare_pass(
     sources: Arc<SourceSet>,
     request: &MetricsRequest,
-    mut returned: ReturnedAttributes,
+    returned: ReturnedAttributes,
     partitions: usize,
     context: &TaskContext,
 ) -> Result<Pass> {
@@ -71,7 +71,7 @@ pub async fn compare_pass(
     let memory = Reservation::new("result series", &runner.pool());
     let mut sum = Partial::new(CellKind::Values, request.intervals.count(), memory.another());
     batches.into_iter().try_for_each(|batch| sum.merge_batch(&batch))?;
-    let next = returned.add(&mut sum)?.then_some(returned);
+    let next = returned.after(&mut sum)?;
     let series = lazy_series_of(sum, usize::try_from(top_n).unwrap_or(usize::MAX), &memory)?;
     Ok(Pass { series: Box::new(series), memory, stats, next })
 }

@@ -374,8 +374,12 @@ impl ExecutionPlan for SqlMetricsExec {
                 metrics.add(&pass.stats);
                 metrics.busy(watch.elapsed());
                 let next = pass.next.take();
-                let batches =
-                    std::iter::from_fn(move || asked.next_batch(&mut pass, batch_size).transpose());
+                let batches = std::iter::from_fn(move || {
+                    let watch = Stopwatch::start();
+                    let batch = asked.next_batch(&mut pass, batch_size);
+                    metrics.busy(watch.elapsed());
+                    batch.transpose()
+                });
                 Ok(Some((stream::iter(batches).boxed(), next)))
             }
         });

@@ -86,8 +86,9 @@ impl Filler {
             .iter()
             .map(|it| source.large_values().bytes_at((first + it.rows.start) as usize))
             .sum();
-        let bytes = source.read_bytes(group, &columns, &events, Some(&ranges)) as u64
-            + LARGE_VALUE_COPIES * large;
+        let read = source.read_bytes(group, &columns, &events, Some(&ranges)) as u64;
+        let may_skip = wanted.large.is_some() && source.block().is_some();
+        let bytes = read + LARGE_VALUE_COPIES * if may_skip { large.min(read) } else { large };
         let _turn = self.reads.acquire_many((bytes >> 10).min(self.reads_kib.into()) as u32).await;
         let (schema, reading) = (source.schema(), self.memory.another());
         let batch =

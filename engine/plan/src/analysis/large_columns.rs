@@ -8,9 +8,12 @@ use parking_lot::Mutex;
 use skein_blocks::open_block::OpenBlock;
 use skein_changes::{Key, Spans, detection_keys};
 use skein_source::SourceRef;
-use skein_spans::schema::{AttributeField, Column, EventColumn, LARGE_VALUE_BYTES};
+use skein_spans::{
+    columns::AttributeType,
+    schema::{AttributeField, Column, EventColumn, LARGE_VALUE_BYTES},
+};
 
-/// Large values that take less in a source are cheap enough to read. So are texts that repeat, because
+/// Large values that take less in a source are cheap enough to read. So are texts that repeat in a block, because
 /// a dictionary has each once.
 const SKIPPED_BYTES_MIN: u64 = 1 << 20;
 
@@ -70,6 +73,9 @@ fn is_large(
     column: Column,
     parts: &[EventColumn],
 ) -> bool {
+    if field.column.kind != AttributeType::String {
+        return false;
+    }
     let Some(OpenBlock::Native(block)) = source.block() else {
         // Spans in memory have no sizes by column.
         return field.is_large && source.large_values().bytes() >= SKIPPED_BYTES_MIN;

@@ -76,6 +76,8 @@ pub struct ReturnedAttributes(Vec<Arc<[u8]>>);
 impl ReturnedAttributes {
     /// Omits them from the `sum` of a new pass, which leaves its budget to the others. Errors: `Exhausted`.
     pub fn omit_from(&self, sum: &mut Partial) -> Result<()> {
+        // The list itself stays in memory during the pass.
+        sum.hold(self.0.iter().map(|key| key.len() + 3 * size_of::<Arc<[u8]>>()).sum())?;
         for key in &self.0 {
             let place = sum.place_of_key(key)?;
             counts_of(sum, place)?.omit();
@@ -83,19 +85,21 @@ impl ReturnedAttributes {
         Ok(())
     }
 
-    /// Adds the attributes that the complete `sum` of a pass has counted. Returns true if others remain.
+    /// Adds the attributes that the complete `sum` of a pass has counted. Returns None if no others remain.
     /// Errors: `Exhausted` if none of them fitted.
-    pub fn add(&mut self, sum: &mut Partial) -> Result<bool> {
+    pub fn after(mut self, sum: &mut Partial) -> Result<Option<Self>> {
         let (all, before) = (sum.attributes(), self.0.len());
+        if all.iter().filter(|it| it.1.is_omitted()).count() <= before {
+            return Ok(None);
+        }
         self.0.extend(all.iter().filter(|it| !it.1.is_omitted()).map(|it| Arc::from(it.0)));
-        let has_more = self.0.len() < all.len();
-        if has_more && self.0.len() == before {
+        if self.0.len() == before {
             return Err(Error::exhausted(
                 "an attribute of compare() has too many values and steps for \
                  query_frontend.max_memory_bytes: use a longer step or a stricter filter",
             ));
         }
-        Ok(has_more)
+        Ok(Some(self))
     }
 }
 
