@@ -142,7 +142,7 @@ impl RestFilter {
 
     /// Returns false if the [copy](super::rest_by_key::nested) has all values of the key with `hash`.
     pub fn may_have_large(&self, group: usize, scope: NestedScope, hash: u64) -> bool {
-        self.groups.get(group).is_none_or(|all| all.binary_search(&large(scope, hash)).is_ok())
+        self.groups.get(group).is_some_and(|all| all.binary_search(&large(scope, hash)).is_ok())
     }
 
     /// Returns false if `key = literal` holds for none of the attributes without a column in the
@@ -162,6 +162,11 @@ impl RestFilter {
     fn has(&self, group: usize, scope: RestScope, hash: u32) -> bool {
         scope == RestScope::Link
             || self.groups.get(group).is_none_or(|hashes| hashes.binary_search(&hash).is_ok())
+    }
+
+    /// Returns true if no row group has a hash.
+    pub fn is_empty(&self) -> bool {
+        self.groups.iter().all(|hashes| hashes.is_empty())
     }
 
     /// Returns the memory that the filter takes.

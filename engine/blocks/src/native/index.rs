@@ -328,7 +328,10 @@ impl BlockIndex {
         ];
         let digests = entries::digests(self.resources.entries());
         sections.extend(digests.map(|digests| (RESOURCE_DIGESTS, digests)));
-        if !self.span_rest_keys.is_empty() || !self.event_rest_keys.is_empty() {
+        if !self.span_rest_keys.is_empty()
+            || !self.event_rest_keys.is_empty()
+            || !self.rest_filter.is_empty()
+        {
             sections.push((REST_FILTER, self.rest_filter.to_bytes()));
         }
         if !self.pages.is_empty() {

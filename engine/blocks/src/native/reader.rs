@@ -355,7 +355,11 @@ impl BlockReader {
             .chain(presences.iter().map(|(_, leaf)| leaf))
             .map(|&leaf| stored(leaf))
             .max();
-        leaves.iter().map(|&leaf| bytes(leaf)).chain(bits).sum::<usize>()
+        // A bucket is unpacked whole, and its wanted values are copied twice.
+        let buckets = self.bucket_pages(group, columns).into_iter().map(|(range, size)| {
+            (range.end - range.start + size) as usize + 2 * size as usize * chosen / all
+        });
+        leaves.iter().map(|&leaf| bytes(leaf)).chain(bits).chain(buckets).sum::<usize>()
             + starts
             + columns.iter().filter(|it| is_single_key(it)).count() * all * size_of::<i32>()
             + unpacked.unwrap_or(0)

@@ -27,7 +27,7 @@ use skein_base::error::{Error, Result};
 use skein_spans::{
     TraceId,
     columns::AttributeType,
-    gather::OrderedSpans,
+    gather::{OrderedSpans, note_keys},
     large_values::LargeValues,
     lists::ListColumn,
     rest_by_key::{self, RestByKey, nested},
@@ -228,12 +228,8 @@ fn note_rest(
     scope: RestScope,
     rest: &RestByKey<'_>,
 ) {
-    note_keys(keys, rest);
-    values.add(scope, rest);
-}
-
-fn note_keys(keys: &mut BTreeSet<Box<str>>, rest: &RestByKey<'_>) {
     keys.append(&mut rest.iter().map(|(key, _)| String::from_utf8_lossy(key).into()).collect());
+    values.add(scope, rest);
 }
 
 fn finish(
@@ -515,10 +511,10 @@ impl Found {
             }
             Column::Links => {
                 let scope = NestedScope::Link;
-                let rest =
-                    RestByKey::of_field(scope.rest_in(array.as_list())?, scope.field_number());
-                note_keys(&mut self.link_keys, &rest);
-                return Ok(has_copy(scope).then(|| copy(scope, &rest, values)));
+                let (others, field) = (scope.rest_in(array.as_list())?, scope.field_number());
+                others.iter().flatten().for_each(|it| note_keys(&mut self.link_keys, it, field));
+                return Ok(has_copy(scope)
+                    .then(|| copy(scope, &RestByKey::of_field(others, field), values)));
             }
             _ => {}
         }

@@ -13,7 +13,7 @@ use arrow::{
 };
 use skein_base::{
     error::{Error, Result},
-    memory::array_bytes,
+    memory::{Reservation, array_bytes},
 };
 use skein_spans::{
     SpanId, TraceId,
@@ -279,7 +279,8 @@ impl Frame {
         let column =
             |(at, _)| Ok(Vector::Typed(Typed::of(self.event_part(EventColumn::Attribute(at))?)?));
         let columns = columns.map(column).collect::<Result<Vec<_>>>()?;
-        let rest = self.rest_with(NestedScope::Event, key, self.loaded_events())?;
+        let memory = self.scratch_memory();
+        let rest = self.rest_with(NestedScope::Event, key, self.loaded_events(), &memory)?;
         Ok(with_rest(columns, rest.as_ref(), key, self.event_count()))
     }
 
@@ -289,15 +290,17 @@ impl Frame {
         scope: NestedScope,
         key: &str,
         list: Option<&ListArray>,
+        memory: &Reservation,
     ) -> Result<Option<ArrayRef>> {
         if let Some(whole) = self.nested_rest(scope) {
             return Ok(Some(whole.clone()));
         }
         let own = self.source.nested_column(scope, key).and_then(|it| self.columns.get(&it));
         let Some((own, list)) = own.zip(list) else { return Ok(None) };
-        let copy = self.scratch_memory();
-        copy.grow(array_bytes(own))?;
-        scope.rest_of_keys(&[own], list).map(Some)
+        memory.grow(2 * array_bytes(own))?;
+        let rest = scope.rest_of_keys(&[own], list)?;
+        memory.settle(array_bytes(&rest))?;
+        Ok(Some(rest))
     }
 
     /// Returns a loaded part of all events. Errors: `Internal` if it is not loaded.
@@ -322,7 +325,8 @@ impl Frame {
         if !self.source.rest_may_have(RestScope::Link, key) {
             return Ok(Vector::Const(Value::Nil, links));
         }
-        let other = self.rest_with(NestedScope::Link, key, Some(list))?;
+        let memory = self.scratch_memory();
+        let other = self.rest_with(NestedScope::Link, key, Some(list), &memory)?;
         let other =
             other.ok_or_else(|| Error::internal("the attributes of links are not loaded"))?;
         Ok(first_of(rest_values(&other, key, 4, &[]).into_iter().collect(), links))

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use arrow::{
-    array::{Array, ArrayRef, AsArray, BinaryArray},
+    array::{Array, ArrayRef, AsArray, BinaryArray, BooleanBufferBuilder},
     datatypes::FieldRef,
 };
 use skein_base::error::{Error, Result};
@@ -51,6 +51,32 @@ impl BlockReader {
             arrays.push((Arc::new(field), only_rows(builder.finish(all)?, rows)?));
         }
         Ok((arrays, bytes))
+    }
+
+    /// Returns the places of the pages with the buckets of single keys among `columns`, each with its
+    /// estimated unpacked size.
+    pub(super) fn bucket_pages(&self, group: usize, columns: &[Column]) -> Vec<(Range<u64>, u64)> {
+        let (all, mut pages) = (self.index.row_groups[group].rows as usize, Vec::new());
+        for scope in NestedScope::ALL {
+            let numbers: Vec<usize> =
+                hashes_in(columns, scope).map(|it| bucket_of(it, all)).collect();
+            let copy = Column::NestedByKey(scope);
+            if numbers.is_empty() || columns.contains(&copy) {
+                continue;
+            }
+            let Some(leaf) = self.footer.leaf(copy) else { continue };
+            let (chunk, mut wanted) =
+                (&self.footer.chunks(group)[leaf], BooleanBufferBuilder::new(all));
+            wanted.append_n(all, false);
+            numbers.into_iter().for_each(|row| wanted.set_bit(row, true));
+            // The read itself reports a corrupt list of pages.
+            let chosen = self.index.pages.choose((group, leaf), chunk, &wanted.finish());
+            for range in chosen.ok().flatten().map_or_else(|| vec![chunk.range()], |it| it.bytes) {
+                let unpacked = chunk.unpacked_bytes.saturating_mul(range.end - range.start);
+                pages.push((range, unpacked / chunk.bytes.max(1)));
+            }
+        }
+        pages
     }
 
     /// Returns the leaf columns in which single keys among `columns` may have large values.

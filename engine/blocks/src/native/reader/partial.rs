@@ -57,7 +57,8 @@ impl BlockReader {
     pub fn unpacked_bytes(&self, group: usize, columns: &[Column], events: &[EventColumn]) -> u64 {
         let (chunks, mut leaves) = (self.footer.chunks(group), self.leaves_of(columns, events));
         leaves.extend(self.large_value_leaves(group, columns));
-        leaves.iter().fold(0, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
+        let buckets: u64 = self.bucket_pages(group, columns).iter().map(|it| it.1).sum();
+        leaves.iter().fold(buckets, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
     }
 
     /// Returns the places of the chunks that a read of `columns` needs and `held` lacks.
@@ -73,7 +74,8 @@ impl BlockReader {
         leaves.sort_unstable();
         leaves.dedup();
         let chunks = leaves.iter().map(|&leaf| self.footer.chunks(group)[leaf].range());
-        chunks.filter(|range| held.find(range).is_none()).collect()
+        let buckets = self.bucket_pages(group, columns).into_iter().map(|it| it.0);
+        chunks.chain(buckets).filter(|range| held.find(range).is_none()).collect()
     }
 
     /// Fetches `chunks`, a result of [`chunks_to_hold`](Self::chunks_to_hold), into `held`. Cost:

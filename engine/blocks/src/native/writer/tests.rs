@@ -15,7 +15,10 @@ use skein_spans::{
 };
 
 use super::*;
-use crate::native::{put::put_block, reader::BlockReader};
+use crate::native::{
+    put::put_block,
+    reader::{BlockReader, HeldChunks, Rows},
+};
 
 /// Adds a trace of one span that has `text` in every place for texts. Traces with higher numbers
 /// come first in a block.
@@ -168,4 +171,26 @@ async fn only_events_and_links_with_many_keys_are_copied_by_key() {
         (1..=keys).for_each(|number| add_trace(&mut builder, number, &format!("key{number}")));
         assert_eq!(opened(builder).await.schema().nested_by_key, expected);
     }
+}
+
+#[tokio::test]
+async fn a_link_key_reserves_and_prefetches_only_its_own_values() {
+    let mut builder = SpanBuilder::default();
+    let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+    builder.begin_span();
+    for (key, bytes, links) in [("small", 400, 100), ("large", 1 << 20, 1)] {
+        let pair = key_value(key, &Value::from(&*"x".repeat(bytes))).encode_to_vec();
+        for _ in 0..links {
+            builder.link([1; 16], [1; 8], |other| write_bytes_field(other, 4, &pair));
+        }
+    }
+    builder.finish_span(resource, scope, &SpanFields::default());
+    let (block, mut held) = (opened(builder).await, HeldChunks::default());
+    let [small, large] = [b"small", b"large"]
+        .map(|key| [Column::NestedOf(NestedScope::Link, rest_by_key::key_hash(key))]);
+    assert!((120_000..200_000).contains(&block.read_bytes(0, &small, &[], None)));
+    assert!(block.read_bytes(0, &large, &[], None) > 1 << 20);
+    let chunks = block.chunks_to_hold(0, &small, &[], &held);
+    block.hold_chunks(chunks, &mut held).await.unwrap();
+    assert_eq!(block.read_rows(0, &small, &[], Rows::All, &held).await.unwrap().1, 0);
 }
