@@ -127,14 +127,18 @@ struct Node {
 impl Node {
     /// Returns how often it was asked for spans.
     fn fetches(&self) -> u64 {
+        self.answers("skein.traces")
+    }
+
+    fn answers(&self, action: &str) -> u64 {
         let families = self.registry.gather();
         let answers =
             families.iter().filter(|family| family.name() == "skein_worker_live_answers_total");
-        let of_traces = |metric: &&prometheus::proto::Metric| {
-            metric.get_label().iter().any(|label| label.value() == "skein.traces")
+        let of_action = |metric: &&prometheus::proto::Metric| {
+            metric.get_label().iter().any(|label| label.value() == action)
         };
         let metrics = answers.flat_map(|family| family.get_metric());
-        metrics.filter(of_traces).map(|metric| metric.get_counter().get_value() as u64).sum()
+        metrics.filter(of_action).map(|metric| metric.get_counter().get_value() as u64).sum()
     }
 
     fn die(&mut self) {

@@ -148,9 +148,9 @@ pub trait SpanSource: Debug + Send + Sync {
     fn trace_rows(&self) -> &[TraceRows] {
         &[]
     }
-    /// Returns true if the dictionaries of a [`read`](Self::read) take no memory of their own.
-    fn shares_dictionaries(&self) -> bool {
-        self.data_bytes() == 0
+    /// Returns the lease if another process has the spans.
+    fn lease(&self) -> Option<&dyn remote::Lease> {
+        None
     }
     /// Returns the block if this source is one.
     fn block(&self) -> Option<&OpenBlock> {

@@ -26,7 +26,8 @@ pub async fn read_reserved(
     let before = memory.bytes();
     memory.grow(source.read_bytes(group, columns, events, rows))?;
     let batch = source.read(group, columns, events, rows, metrics).await?;
-    memory.settle(before + batch_bytes(&batch, !source.shares_dictionaries()))?;
+    let owns_dictionaries = source.data_bytes() > 0 || source.lease().is_some();
+    memory.settle(before + batch_bytes(&batch, owns_dictionaries))?;
     Ok(batch)
 }
 

@@ -45,6 +45,8 @@ pub trait Lease: Debug + Send + Sync {
     /// Returns the result of [`LeasedSpans::read`], and reserves it in `memory`. Errors: `Exhausted`,
     /// `Unavailable`.
     async fn read(&self, read: ColumnRead, memory: &Reservation) -> Result<Vec<u8>>;
+    /// Ends the lease before it is dropped. Later reads fail.
+    fn release(&self);
 }
 
 /// Some or all traces of a head block in another process.
@@ -102,8 +104,8 @@ impl SpanSource for RemoteSource {
         self.described.lacks_starts
     }
 
-    fn shares_dictionaries(&self) -> bool {
-        false
+    fn lease(&self) -> Option<&dyn Lease> {
+        Some(&*self.lease)
     }
 
     fn rest_may_have(&self, scope: RestScope, key: &str) -> bool {

@@ -50,7 +50,7 @@ pub use self::trees::{SplitTrees, Trees};
 /// What an open source contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SourceKind {
-    /// A head block. Those of other processes arrive in block format.
+    /// A head block, of this process or another one.
     Live,
     /// A stored block.
     Block(BlockId),
@@ -470,15 +470,25 @@ impl SourceSet {
 
     async fn open(&self) -> Result<Opened> {
         // The listed live spans may be gone when the scan reaches the trees.
-        if let Some(trees) = self.trees.merging_set() {
-            Box::pin(trees.opened.get_or_try_init(|| trees.resolve())).await?;
-        }
-        self.resolve().await
+        let Some(trees) = self.trees.merging_set() else { return self.resolve().await };
+        let of_trees = Box::pin(trees.opened.get_or_try_init(|| trees.resolve()));
+        Ok(futures::future::try_join(self.resolve(), of_trees).await?.0)
     }
 
     async fn resolve(&self) -> Result<Opened> {
         let Resolved { sources, parts } = self.resolver.resolve(&self.plan).await?;
         Ok(Opened::new(sources, parts.into()))
+    }
+
+    /// Lets other processes free the live spans of this set, which must not be read afterwards.
+    pub fn release(&self) {
+        if let Some(Opened { sources, parts, .. }) = self.opened.get() {
+            let all = sources.iter().chain(parts.iter().map(|it| &it.spans));
+            all.filter_map(|it| it.lease()).for_each(|lease| lease.release());
+        }
+        if let Some(trees) = self.trees.merging_set() {
+            trees.release();
+        }
     }
 
     /// Returns the unindexed blocks of the store. Errors: those of opening the sources.

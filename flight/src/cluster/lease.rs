@@ -1,10 +1,15 @@
 //! [`WorkerLease`]: reads the live spans that a worker keeps for a query, and releases them afterwards.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+};
 
 use async_trait::async_trait;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use serde::{Deserialize, Serialize};
 use skein_base::{determinism::random_uuid, error::Result, memory::Reservation, tenant::TenantId};
+use skein_engine::plan::scan::SourceScanExec;
 use skein_source::remote::{ColumnRead, Lease, is_complete};
 use tokio::runtime::Handle;
 
@@ -26,19 +31,26 @@ pub(super) struct WorkerLease {
     client: LiveClient,
     worker: Arc<str>,
     pub(super) name: LeaseName,
-    /// Sends the release. None if the worker keeps nothing.
-    runtime: Option<Handle>,
+    /// Sends the release.
+    runtime: Handle,
+    has_ended: AtomicBool,
 }
 
 impl WorkerLease {
     pub(super) fn new(client: LiveClient, worker: &str, tenant: &TenantId) -> Self {
         let name = LeaseName { tenant: tenant.to_string(), lease: random_uuid().to_string() };
-        Self { client, worker: worker.into(), name, runtime: Some(Handle::current()) }
+        Self {
+            client,
+            worker: worker.into(),
+            name,
+            runtime: Handle::current(),
+            has_ended: false.into(),
+        }
     }
 
     /// Drops a lease that the worker has not granted.
-    pub(super) fn discard(mut self) {
-        self.runtime.take();
+    pub(super) fn discard(self) {
+        self.has_ended.store(true, Relaxed);
     }
 }
 
@@ -49,17 +61,47 @@ impl Lease for WorkerLease {
         let bytes = self.client.ask_whole(&self.worker, READ, body, memory).await?;
         if is_complete(&bytes) { Ok(bytes) } else { Err(cut_short(&self.worker)) }
     }
-}
 
-impl Drop for WorkerLease {
-    fn drop(&mut self) {
-        let (Some(runtime), Ok(body)) = (&self.runtime, to_json(&self.name)) else { return };
+    fn release(&self) {
+        let (false, Ok(body)) = (self.has_ended.swap(true, Relaxed), to_json(&self.name)) else {
+            return;
+        };
         let (client, worker) = (self.client.clone(), self.worker.clone());
-        runtime.spawn(async move {
+        self.runtime.spawn(async move {
             let memory = Reservation::default();
             if let Err(error) = client.ask_whole(&worker, RELEASE, body, &memory).await {
                 tracing::debug!(%error, "failed to release live spans; their lease will expire");
             }
         });
     }
+}
+
+impl Drop for WorkerLease {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// Releases the leases of a worker's plan when the streams of all its partitions are dropped.
+/// datafusion-distributed frees the plan itself only during later queries.
+pub(super) struct PartitionGuard {
+    pub(super) plan: Arc<dyn ExecutionPlan>,
+    /// Counts the ended partitions of `plan`. Each runs once.
+    pub(super) ended: Arc<AtomicUsize>,
+}
+
+impl Drop for PartitionGuard {
+    fn drop(&mut self) {
+        if self.ended.fetch_add(1, Relaxed) + 1 == self.plan.output_partitioning().partition_count()
+        {
+            release_all(&self.plan);
+        }
+    }
+}
+
+fn release_all(plan: &Arc<dyn ExecutionPlan>) {
+    if let Some(scan) = SourceScanExec::leaf(plan) {
+        scan.sources().release();
+    }
+    plan.children().into_iter().for_each(release_all);
 }

@@ -3,7 +3,10 @@
 //! datafusion-distributed transmits only the text of our errors. So the worker writes the kind into
 //! the text. The other side reads it, removes it, and adds the name of the worker.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicUsize},
+};
 
 use datafusion::{
     common::{
@@ -26,6 +29,8 @@ use skein_engine::{
     sql::{error::sql_error, guards::guarded_task},
 };
 use skein_wire::status::{kind_of_name, name_of_kind};
+
+use super::lease::PartitionGuard;
 
 /// The text before the kind. Our messages never contain it otherwise.
 const MARK: &str = "skein-error/";
@@ -84,9 +89,15 @@ pub fn keep_kinds(event: WorkerPlanRewriteEvent) -> Result<WorkerPlanRewriteEven
     // DataFusion, such as a division by zero.
     let is_traceql = event.plan.exists(|node| Ok(node.is::<ShardExec>()))?;
     let convert = if is_traceql { Error::from } else { sql_error };
+    let unguarded = event.plan.clone();
     let node = if is_traceql { Ok(event.plan) } else { guarded_task(event.plan) };
     let node = node.map_err(|error| to_coordinator(convert(error)))?;
-    Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec { node, convert })))
+    Ok(WorkerPlanRewriteEventResponse::new(Arc::new(MarkedErrorsExec {
+        node,
+        convert,
+        unguarded,
+        ended: Arc::default(),
+    })))
 }
 
 /// Marks the errors of a node with their kind. In printed plans it looks like the wrapped node.
@@ -95,6 +106,9 @@ struct MarkedErrorsExec {
     node: Arc<dyn ExecutionPlan>,
     /// Decides the kind of an error.
     convert: fn(DataFusionError) -> Error,
+    /// For [`PartitionGuard`]: SQL's guards hide the type of a scan.
+    unguarded: Arc<dyn ExecutionPlan>,
+    ended: Arc<AtomicUsize>,
 }
 
 impl DisplayAs for MarkedErrorsExec {
@@ -136,7 +150,12 @@ impl ExecutionPlan for MarkedErrorsExec {
                 children.len()
             ));
         }
-        Ok(Arc::new(Self { node: self.node.clone().replace_children(children, options)?, ..*self }))
+        Ok(Arc::new(Self {
+            node: self.node.clone().replace_children(children, options)?,
+            convert: self.convert,
+            unguarded: self.unguarded.clone(),
+            ended: Arc::default(),
+        }))
     }
 
     fn with_new_children(
@@ -157,6 +176,11 @@ impl ExecutionPlan for MarkedErrorsExec {
         let convert = self.convert;
         let mark = move |error| to_coordinator(convert(error));
         let stream = self.node.execute(partition, context).map_err(mark)?;
+        let guard = PartitionGuard { plan: self.unguarded.clone(), ended: self.ended.clone() };
+        let mark = move |error| {
+            let _guard = &guard;
+            mark(error)
+        };
         Ok(Box::pin(RecordBatchStreamAdapter::new(stream.schema(), stream.map_err(mark))))
     }
 

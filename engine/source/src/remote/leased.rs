@@ -43,7 +43,9 @@ impl LeasedSpans {
     pub fn read(&self, read: ColumnRead, memory: &Reservation) -> Result<Vec<u8>> {
         let (ColumnRead { mut columns, events, rows }, schema) = (read, self.source.schema());
         columns.retain(|&it| schema.has(it));
-        let is_unknown = |it: &EventColumn| matches!(*it, EventColumn::Attribute(at) if at as usize >= schema.event_attributes.len());
+        let count = schema.event_attributes.len() as u32;
+        let is_unknown =
+            |it: &EventColumn| matches!(*it, EventColumn::Attribute(at) if at >= count);
         let rows = self.rows_in_source(&rows).filter(|_| !events.iter().any(is_unknown));
         let rows = rows.ok_or_else(|| Error::invalid("a read is outside the leased spans"))?;
         memory.grow(

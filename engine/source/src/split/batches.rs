@@ -15,6 +15,7 @@ use super::{
     parts::Part,
     {GroupParts, all_columns},
 };
+use crate::SourceRef;
 
 /// A batch takes at most this fraction of the memory of all queries, and at most so many bytes.
 const MEMORY_DIVISOR: usize = 12;
@@ -88,6 +89,9 @@ impl SplitTraces {
     /// Returns the fraction of the bytes in the row group of `part` that `projection` reads.
     fn read_share(&self, part: &Part, projection: Projection<'_>) -> f64 {
         let source = &self.source_of(part).spans;
+        if source.block().is_none() {
+            return f64::from(may_read_large(source, projection));
+        }
         let [read, all] =
             [columns_of(source, projection), all_columns(source)].map(|(columns, events)| {
                 source.read_bytes(part.group as usize, &columns, &events, None)
@@ -99,29 +103,13 @@ impl SplitTraces {
     pub fn large_bytes_in(&self, trace: usize, projection: Projection<'_>) -> u64 {
         let of_part = |part: &Part| {
             let source = &self.source_of(part).spans;
-            let ((columns, events), schema) = (columns_of(source, projection), source.schema());
             if source.block().is_some() {
+                let (columns, events) = columns_of(source, projection);
                 let own = self.grouped(vec![(trace, *part)]).swap_remove(0);
                 let read = source.read_bytes(own.group, &columns, &events, Some(&own.rows));
                 return self.large_bytes_of(part).min(read as u64);
             }
-            // Spans in memory have no sizes by column.
-            let of_span = |column: &Column| match *column {
-                Column::Attribute(at) => schema.attributes[at as usize].is_large,
-                other => matches!(
-                    other,
-                    Column::Rest | Column::RestOf(_) | Column::Links | Column::NestedOf(..)
-                ),
-            };
-            let of_event = |column: &EventColumn| match *column {
-                EventColumn::Attribute(at) => schema.event_attributes[at as usize].is_large,
-                other => other == EventColumn::Rest,
-            };
-            if columns.iter().any(of_span) || events.iter().any(of_event) {
-                self.large_bytes_of(part)
-            } else {
-                0
-            }
+            if may_read_large(source, projection) { self.large_bytes_of(part) } else { 0 }
         };
         self.parts(trace).iter().map(of_part).sum()
     }
@@ -152,4 +140,20 @@ impl SplitTraces {
             | u128::from(self.times(trace).0) << 32
             | trace as u128
     }
+}
+
+/// Returns true if `projection` may read large values of live spans, which have no sizes by column.
+fn may_read_large(source: &SourceRef, projection: Projection<'_>) -> bool {
+    let ((columns, events), schema) = (columns_of(source, projection), source.schema());
+    let of_span = |column: &Column| match *column {
+        Column::Attribute(at) => schema.attributes[at as usize].is_large,
+        other => {
+            matches!(other, Column::Rest | Column::RestOf(_) | Column::Links | Column::NestedOf(..))
+        }
+    };
+    let of_event = |column: &EventColumn| match *column {
+        EventColumn::Attribute(at) => schema.event_attributes[at as usize].is_large,
+        other => other == EventColumn::Rest,
+    };
+    columns.iter().any(of_span) || events.iter().any(of_event)
 }

@@ -16,17 +16,18 @@ use crate::{SourceRef, read::read_reserved, stats::ScanMetrics};
 /// The most row groups that are read at the same time.
 const READS_MAX: usize = 64;
 
+/// The same for live spans of other processes, whose sizes are less known.
+const REMOTE_READS_MAX: usize = 4;
+
 /// Concurrent reads take at most the free memory divided by this number.
 const MEMORY_DIVISOR: usize = 8;
 
 /// The parts of some traces in one row group.
 #[derive(Debug, Clone)]
 pub struct GroupParts {
-    /// The position of the source among those of the traces.
-    pub(super) at: usize,
     /// The source.
     pub source: SourceRef,
-    /// True for live spans. Another process sends them as a block, which does not count as data read.
+    /// True for live spans. They do not count as data read, even if they arrive as a block.
     pub is_live: bool,
     /// The row group.
     pub group: usize,
@@ -70,11 +71,13 @@ pub fn reads_at_once(
     pool: &Pool,
     bytes: impl Fn(&GroupParts) -> usize,
 ) -> usize {
-    let slow = groups.iter().filter(|it| it.source.bytes_per_wait() > 0);
+    let is_slow = |it: &GroupParts| it.source.bytes_per_wait() > 0;
+    let reads_max = if groups.iter().any(is_slow) { READS_MAX } else { REMOTE_READS_MAX };
+    let slow = groups.iter().filter(|it| is_slow(it) || it.source.lease().is_some());
     let free = pool.limit().map_or(usize::MAX, |limit| limit.saturating_sub(pool.reserved()));
     slow.map(bytes)
         .max()
-        .map_or(1, |most| (free / MEMORY_DIVISOR / most.max(1)).clamp(1, READS_MAX))
+        .map_or(1, |most| (free / MEMORY_DIVISOR / most.max(1)).clamp(1, reads_max))
 }
 
 impl SplitTraces {
@@ -95,14 +98,7 @@ impl SplitTraces {
                 (it.first_row - base) as usize..(it.first_row - base + it.rows) as usize
             };
             let (traces, rows) = own.iter().map(|(trace, part)| (*trace, rows(part))).unzip();
-            GroupParts {
-                at,
-                source,
-                group,
-                is_live: self.sources[at].version.is_some(),
-                rows,
-                traces,
-            }
+            GroupParts { source, group, is_live: self.sources[at].version.is_some(), rows, traces }
         };
         parts
             .chunk_by(|(_, a), (_, b)| (a.source, a.group) == (b.source, b.group))

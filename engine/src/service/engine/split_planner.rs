@@ -192,7 +192,7 @@ impl SplitPlanner<'_> {
             query.visit_fields(&mut |field| needs.add_field(field, source));
             (needs.columns, needs.events)
         };
-        // Other processes send all columns of their live parts, and duplicates are compared whole.
+        // Live parts in other processes have unknown sizes, and duplicates are compared whole.
         traces.retain(|&it| {
             (self.head_blocks.remote.is_none() || self.live_with(&[split.ids()[it]]).is_empty())
                 && split.large_bytes_in(it, &projection) <= self.core.index.whole_max.large_bytes
