@@ -477,7 +477,11 @@ fn link_ids_and_rare_event_keys_are_read_without_large_values() {
 }
 
 /// Returns the spans of each series of a `compare()` by step, and the number of omitted attributes.
-async fn compared(engine: &Engine, filter: &str, step: u64) -> (BTreeMap<String, Vec<f64>>, usize) {
+async fn compared(
+    engine: &dyn QueryService,
+    filter: &str,
+    step: u64,
+) -> (BTreeMap<String, Vec<f64>>, usize) {
     let intervals = Intervals::of_range(START, START + 4 * MINUTE, step).unwrap();
     let request =
         MetricsRequest::new(format!("{filter} | compare({{ status = error }})"), intervals);
@@ -512,6 +516,13 @@ fn compare_counts_parts_in_place_like_whole_traces() {
             live,
             EngineSettings::default(),
         );
+        let (store, live) =
+            (indexer.store.clone(), vec![vec![set_of(arrivals[3].clone())], Vec::new()]);
+        let cluster =
+            TestCluster::over(store.clone(), store, EngineSettings::default(), live, Vec::new())
+                .await;
+        cluster.refresh().await;
+        assert_eq!(compared(&cluster, "{ }", MINUTE).await, compared(&whole, "{ }", MINUTE).await);
         // The repetition finds cached series.
         for filter in ["{ }", "{ nestedSetParent < 0 }", "{ status = error }", "{ }"] {
             assert_eq!(
