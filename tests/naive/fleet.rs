@@ -522,12 +522,12 @@ fn compare_counts_parts_in_place_like_whole_traces() {
             TestCluster::over(store.clone(), store, EngineSettings::default(), live, Vec::new())
                 .await;
         cluster.refresh().await;
-        assert_eq!(compared(&cluster, "{ }", MINUTE).await, compared(&whole, "{ }", MINUTE).await);
+        assert_eq!(compared(&cluster, "{ }", MINUTE).await, compared(&*whole, "{ }", MINUTE).await);
         // The repetition finds cached series.
         for filter in ["{ }", "{ nestedSetParent < 0 }", "{ status = error }", "{ }"] {
             assert_eq!(
                 compared(&split, filter, MINUTE).await,
-                compared(&whole, filter, MINUTE).await,
+                compared(&*whole, filter, MINUTE).await,
                 "{filter}"
             );
         }
