@@ -69,7 +69,7 @@ fn single_keys_agree_with_the_naive_evaluator() {
         for (turn, text) in texts.enumerate() {
             let QueryBody::Search(query) = parse(&text).unwrap().body else { panic!("{text}") };
             let case = Case { query, window: None, ..Case::random(&mut random, &world) };
-            let asked: Engines = in_turns(&all, turn / 2, 2).cloned().collect();
+            let asked: Engines = in_turns(&all, turn / 2, 4).cloned().collect();
             assert!(!case.disagrees(&asked), "{}", case.report(&asked));
         }
     }
