@@ -151,9 +151,18 @@ class Http:
             schema = schema.with_metadata({**(schema.metadata or {}), WARNING: response.headers[WARNING]})
         return schema, self._read(sql, response, reader)
 
+    def _send(self, request: urllib.request.Request) -> http.client.HTTPResponse:
+        """Waits for the headers in another thread, because a blocking read misses a Ctrl-C that arrives just before it."""
+
+        def send() -> http.client.HTTPResponse:
+            response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=self._timeout, context=self._tls)
+            return response
+
+        return _interruptible(send, unwanted=lambda response: response.close())
+
     def _open(self, sql: str, parameters: Parameters | None) -> tuple[http.client.HTTPResponse, Any]:
         request = urllib.request.Request(self._url, _ticket("query", sql, parameters), self._headers)
-        response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=self._timeout, context=self._tls)
+        response = self._send(request)
         if _TENANT_IGNORED in response.headers:
             self._warn_of_ignored_tenant()
         return response, pa.ipc.open_stream(response)
@@ -169,7 +178,7 @@ class Http:
         """Asks why a TraceQL query has no result between two Unix seconds."""
         url = f"{self._url.removesuffix('/sql')}/advice?{urllib.parse.urlencode({'q': query, 'start': start, 'end': end})}"
         request = urllib.request.Request(url, headers={**self._headers, "Accept": "application/json"})
-        with self._explained(query), urllib.request.urlopen(request, timeout=self._timeout, context=self._tls) as response:
+        with self._explained(query), self._send(request) as response:
             return _advice_in(response.read())
 
     def write(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:
