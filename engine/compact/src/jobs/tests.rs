@@ -34,7 +34,7 @@ use skein_summary::values::add_value_hashes;
 use skein_testkit::{
     faults::{FaultyStore, LastChange},
     random::{Random, fuzz_rounds, seed},
-    world::{World, decoded},
+    world::{World, decoded, new_catalog},
 };
 
 use super::{loading::load_all, reading::GroupRows, *};
@@ -605,6 +605,45 @@ async fn a_trace_in_a_corrupt_block_is_listed_until_the_block_is_restored() {
     world.run_indexing(&[]).await;
     world.assert_whole().await;
     assert!(world.manifest.split.is_empty());
+}
+
+#[tokio::test]
+async fn a_split_trace_stays_listed_while_any_of_its_segments_is_archived() {
+    // Each bit stands for one of the first three segments.
+    for archived in 1..8 {
+        let mut world = Jobs::new().await;
+        world.limits.split_spans = 1;
+        for id in 1..=3 {
+            world.add(&[(7, id, START)]).await;
+        }
+        for id in 1..=2 {
+            world.add(&[(8, id, START - 10 * HOUR_NANOS)]).await;
+        }
+        assert_eq!(world.listed(), [7, 8]);
+        let chosen = (0..3).filter(|at| (archived >> at) & 1 == 1);
+        let names: Vec<_> = chosen.map(|at| world.manifest.segments[at].id.to_string()).collect();
+        let store = Arc::new(FaultyStore::new(world.store.clone()));
+        store.refuse(move |_, path| {
+            let source = "<Code>InvalidObjectState</Code>".into();
+            let error = object_store::Error::PermissionDenied { path: path.into(), source };
+            names.iter().any(|name| path.ends_with(name)).then_some(error)
+        });
+
+        world.pass_hours(1);
+        world.world.catalog = new_catalog();
+        let job = Job { tenant: tenant(), id: BlockId::random(), work: world.indexing(&[]) };
+        world.runner(store).run(&job).await.unwrap();
+        let outcome = Outcome::read(&*world.store, &job).await.unwrap();
+        world.apply(&outcome).await;
+        world.world.catalog = new_catalog();
+        assert_eq!((world.split().await, world.listed()), (vec![7], vec![7]), "{archived:03b}");
+        assert!(!has_work_without_blocks(&world.manifest, world.now()));
+
+        world.pass_hours(1);
+        world.run_indexing(&[]).await;
+        world.assert_whole().await;
+        assert!(world.manifest.split.is_empty());
+    }
 }
 
 #[tokio::test]

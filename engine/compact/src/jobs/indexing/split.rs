@@ -147,10 +147,12 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
         }
         ids.insert(trace.id);
     }
+    let mut unsearched = Ranges::default();
     if looks_anywhere {
         let skipped: Vec<u64> = near.keys().map(|&id| trace_hash(id)).collect();
         found.examined =
-            add_hits_anywhere(indexing, wanted, &skipped, &mut hits, &mut found.unread).await?;
+            add_hits_anywhere(indexing, wanted, &skipped, &mut hits, &mut unsearched).await?;
+        found.unread = found.unread.with(&unsearched);
     }
 
     drop_vacated(indexing.manifest, &mut hits);
@@ -184,7 +186,7 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
         add_new_pieces(&new, ids.into_iter().collect(), &mut confirmed.pieces);
         Ok(confirmed)
     });
-    let deciding = Deciding { indexing, holders, finder, due, now_unix_nano: now };
+    let deciding = Deciding { indexing, holders, finder, due, unsearched, now_unix_nano: now };
     deciding.all(confirmed.await?, &mut found).boxed().await?;
     Ok(Search::Found(found))
 }

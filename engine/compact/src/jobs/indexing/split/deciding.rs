@@ -23,6 +23,8 @@ pub(super) struct Deciding<'a> {
     pub(super) finder: DuplicateFinder<'a>,
     /// The listed traces that are quiet, and were looked for in all segments.
     pub(super) due: HashSet<u128>,
+    /// The seconds of the segments that were unreadable in that search.
+    pub(super) unsearched: Ranges,
     pub(super) now_unix_nano: u64,
 }
 
@@ -34,12 +36,16 @@ impl Deciding<'_> {
         for trace in &self.indexing.manifest.split {
             let (own, doubt) =
                 (pieces.remove(&trace.id).unwrap_or_default(), doubtful.get(&trace_hash(trace.id)));
+            // Without the new time, the scheduler would ask for the same indexing job again at once.
+            let postponed =
+                || SplitTrace { arrived_unix_nano: self.now_unix_nano, ..trace.clone() };
             if !self.due.contains(&trace.id) {
                 self.list(trace.clone(), own, doubt, found).await?;
+            } else if self.unsearched.meets(&trace.times) {
+                // Pieces may be missing, and no later job would find them without this entry.
+                found.listed.push(postponed());
             } else if doubt.is_some() || (own.len() > 1 && !self.fits(&own)) {
-                // Without the new time, the scheduler would ask for the same indexing job again at once.
-                let trace = SplitTrace { arrived_unix_nano: self.now_unix_nano, ..trace.clone() };
-                self.list(trace, own, doubt, found).await?;
+                self.list(postponed(), own, doubt, found).await?;
             } else if own.len() > 1 {
                 found.traces.push(own);
             }
