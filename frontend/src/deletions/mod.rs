@@ -20,6 +20,7 @@ mod near_misses;
 mod receipt;
 mod report;
 mod request;
+mod retry;
 
 use std::sync::Arc;
 

@@ -6,11 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
-use skein_base::{
-    error::{ErrorKind, Result},
-    tenant::TenantId,
-    time::Window,
-};
+use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_catalog::{
     deletions::{Action, Deletion},
     manifest::Totals,
@@ -30,6 +26,7 @@ use super::{
     matches::{self, Matches},
     near_misses::{NamedValue, NearMiss, anywhere, named_values},
     request::{Request, Traces},
+    retry::retry_on_deleted_blocks,
 };
 use crate::{Frontend, text::table};
 
@@ -321,11 +318,7 @@ impl<'a> Checks<'a> {
             .await
             .map(Some)
         };
-        match search().await {
-            // A request has just become final, and its old blocks are being deleted.
-            Err(error) if error.kind() == ErrorKind::NotFound => search().await,
-            matches => matches,
-        }
+        retry_on_deleted_blocks(self.deadline(CHECK_TIME), search).await
     }
 
     fn deadline(&self, time: Duration) -> Instant {
