@@ -116,7 +116,7 @@ impl Frame {
         if needs.columns.contains(&Column::LinkIds) && self.columns.contains_key(&Column::Links) {
             missing.add(Column::Links);
         }
-        // The same holds for single keys.
+        // Once a frame has all event or link attributes, it reads single keys from these.
         for scope in NestedScope::ALL {
             if needs.single_keys(scope) > 0 && self.nested_rest(scope).is_some() {
                 missing.add_all_keys(scope);

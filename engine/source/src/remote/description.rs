@@ -21,7 +21,7 @@ use skein_spans::{
 use super::ipc;
 use crate::{MemorySource, SpanSource};
 
-/// The 64-bit numbers that describe a trace.
+/// The length of one trace's encoded description, in 64-bit words.
 const TRACE_WORDS: usize = 6;
 
 /// All that a query knows about spans before it reads a column.

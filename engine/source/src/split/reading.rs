@@ -16,7 +16,7 @@ use crate::{SourceRef, read::read_reserved, stats::ScanMetrics};
 /// The most row groups that are read at the same time.
 const READS_MAX: usize = 64;
 
-/// The same for live spans of other processes, whose sizes are less known.
+/// The most concurrent reads of live spans in other processes. Their sizes are only estimates.
 const REMOTE_READS_MAX: usize = 4;
 
 /// Concurrent reads take at most the free memory divided by this number.
