@@ -159,7 +159,6 @@ fn value_of_json(json: &str) -> Option<Value> {
             let texts: Vec<String> = serde_json::from_str(json).ok()?;
             texts.into_iter().map(|text| Value::String(text.into())).collect()
         }
-        // The JSON library may read a float with a wrong last bit.
         others => {
             let element = |text: &str| {
                 (text.parse().ok().map(Value::Int))

@@ -114,6 +114,14 @@ mod tests {
     }
 
     #[test]
+    fn doubles_keep_their_last_bit() {
+        for number in (2_735_000..2_736_000).map(|it| f64::from(it) / 7.0) {
+            let parsed: Value = serde_json::from_str(&format!("{number:?}")).unwrap();
+            assert_eq!(scalar("$1", &parsed).unwrap(), ScalarValue::Float64(Some(number)));
+        }
+    }
+
+    #[test]
     fn anything_else_is_refused_by_name() {
         let check = |parameters: Value, expected: &str| {
             let error = from_json(&parameters).unwrap_err();

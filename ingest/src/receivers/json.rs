@@ -109,7 +109,7 @@ struct SavedTrace {
 const DIGITS_MAX: usize = 18;
 
 /// Puts quotes around the numbers in `body` that have a fraction, an exponent or more than
-/// [`DIGITS_MAX`] digits. The JSON library reads such numbers fast, but the last bit may be wrong.
+/// [`DIGITS_MAX`] digits. The JSON library would round a timestamp like `1.655312378954787e18`.
 /// As text they reach [`Double`] and [`NumberOrText`], which read them exactly. Copies `body` only
 /// if it has such numbers.
 pub(crate) fn fractions_as_text(body: &[u8]) -> Cow<'_, [u8]> {

@@ -1,7 +1,6 @@
 //! Parses the JSON columns of `whole_spans` into OTLP values.
 //!
-//! `serde_json` only decodes strings here, because its default number parser can change the last
-//! bit of a double.
+//! `serde_json` only decodes strings here, because it turns an integer beyond 64 bits into a double.
 
 use std::cell::Cell;
 
