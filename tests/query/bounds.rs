@@ -359,7 +359,7 @@ fn a_query_ends_at_the_time_limit_and_a_full_queue_turns_away() {
         (503, "unable to process request in the configured timeout")
     );
     until("the reads to end", PATIENCE, || stalled.store.waiting() == 0);
-    assert_eq!(stalled.running(), 0.0);
+    until("the query to end", PATIENCE, || stalled.running() == 0.0);
 }
 
 // A large trace.

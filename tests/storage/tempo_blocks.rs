@@ -386,8 +386,13 @@ fn an_export_also_has_the_spans_that_are_only_in_the_log() {
 
 #[test]
 fn an_export_never_writes_into_folders_of_the_server() {
-    let server = Server::start(nothing_is_cut());
+    let mut settings = nothing_is_cut();
+    settings["compactor"] = json!({ "disabled": true });
+    let server = Server::start(settings);
     send_span(&server, "shop");
+    // This record is written in the background.
+    let id = fs::read_to_string(server.wal().join("id")).unwrap();
+    until("the record", PATIENCE, || server.blocks().join("@cluster/local").join(&id).exists());
     server.client().flush();
     let (blocks, wal) = (server.blocks(), server.wal());
     let before = files(&blocks);

@@ -59,7 +59,9 @@ fn rules_are_evaluated_and_spans_acknowledged_while_dashboards_fill_the_queue() 
     for name in ["Firing", "Sql"] {
         rule_with(client, name, "state", "firing");
     }
-    assert!(listed(client, TENANT, "Firing")["alerts"][0]["annotations"]["trace_id"].is_string());
+    until("the trace of the alert", PATIENCE, || {
+        listed(client, TENANT, "Firing")["alerts"][0]["annotations"]["trace_id"].is_string()
+    });
     assert_eq!(wait(client.get(TENANT, "/api/search", &[("q", "{ }")])).status, 429);
     assert_eq!(client.metric("skein_rule_evaluation_failures_total"), Some(0.0));
     dashboards.iter().for_each(|dashboard| dashboard.abort());

@@ -161,9 +161,8 @@ fn an_unclear_request_deletes_nothing() {
 #[test]
 fn rights_count_and_a_search_does_not_pass_over_hidden_traces() {
     let keys = Keys::new();
-    // Without a cycle, the mask hides its trace for the whole test.
-    let slow = json!({ "compactor": { "compaction": { "compaction_cycle": "1h" } } });
-    let server = access::start(&keys.file(), slow);
+    // Without a compactor, the mask hides its trace for the whole test.
+    let server = access::start(&keys.file(), json!({ "compactor": { "disabled": true } }));
     let ask = |rights: &str, method: &str, path: &str, body: Value| {
         let key = format!("Bearer {}", keys.of("own", rights));
         let (headers, body) = ([("Authorization", key.as_str())], body.to_string().into_bytes());

@@ -327,5 +327,5 @@ fn a_removed_open_request_alerts() {
     let request = skein.record("open");
     skein.while_stopped(|_| fs::remove_file(&request).unwrap());
     until("the alert", PATIENCE, || skein.metric(CORRUPTIONS) > 0.);
-    assert!(skein.server().log().contains("repeat the request"));
+    until("the log line", PATIENCE, || skein.server().log().contains("repeat the request"));
 }
