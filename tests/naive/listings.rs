@@ -43,12 +43,8 @@ async fn answers(engine: &dyn QueryService, world: &Dataset) -> Vec<String> {
                 ..Default::default()
             };
             let values = engine.tag_values(&tenant, request, None).await.unwrap().values;
-            // If a span has a key twice, with 0.0 and -0.0, a scan lists the first and an index segment lists
-            // both. They are one value for queries.
-            let values: BTreeSet<(&str, &str)> = values
-                .iter()
-                .map(|it| (&*it.r#type, if it.value == "-0" { "0" } else { &*it.value }))
-                .collect();
+            let values: BTreeSet<(&str, &str)> =
+                values.iter().map(|it| (&*it.r#type, &*it.value)).collect();
             answers.push(format!("values of {tag}, {asked}: {values:?}"));
         }
     }

@@ -185,6 +185,11 @@ mod tests {
         );
         assert_eq!(*sent.single(), Value::from("a"));
         assert_eq!(Value::of_key(vec![Value::Int(1), Value::Int(1)]), Value::Int(1));
+        let zeros = [0.0, 0.0, -0.0].map(Value::Float);
+        for sent in [zeros.clone(), zeros.map(|zero| Value::Array(vec![zero; 3].into()))] {
+            let kept = Value::of_key(sent.into());
+            assert!(matches!(&kept, Value::Array(values) if values.len() == 2), "{kept:?}");
+        }
         let [yes, no] = [true, false].map(Value::Bool);
         let both = Value::of_key(vec![yes.clone(), no.clone()]);
         assert!(is_true(&both) && is_true(&not(&both)));

@@ -32,7 +32,7 @@ pub enum Value {
 
 /// Several values of one field. There are two cases: the elements of a list, all of one scalar
 /// type; or the values of a key that was sent more than once in one span, without a value that
-/// equals the one before. There is never exactly one element, since a list with one element counts
+/// repeats the one before. There is never exactly one element, since a list with one element counts
 /// as the element itself.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Values(Arc<Several>);
@@ -70,13 +70,24 @@ impl From<Vec<Value>> for Values {
 
 impl Value {
     /// Returns the value of a key that was sent with `values`, in this order: `Nil` if there are
-    /// none, the value itself if all are equal, and otherwise all of them as an array.
+    /// none, the value itself if all are identical, and otherwise all of them as an array.
     pub fn of_key(mut values: Vec<Self>) -> Self {
-        values.dedup();
+        values.dedup_by(|value, before| value.repeats(before));
         match values.len() {
             0 => Self::Nil,
             1 => values.swap_remove(0),
             _ => Self::Array(Values(Arc::new(Several { values, of_repeated_key: true }))),
+        }
+    }
+
+    /// Like `==`, but distinguishes `0.0` from `-0.0`, which index segments list as two tag values.
+    fn repeats(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Float(a), Self::Float(b)) => a == b && a.to_bits() == b.to_bits(),
+            (Self::Array(a), Self::Array(b)) => {
+                a == b && a.iter().zip(b.iter()).all(|(a, b)| a.repeats(b))
+            }
+            _ => self == other,
         }
     }
 
