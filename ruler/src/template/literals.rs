@@ -26,8 +26,19 @@ pub(super) fn number(text: &str) -> Result<(Value, &str), String> {
         let value = plain.parse().ok().filter(|value: &f64| value.is_finite());
         value.filter(|_| plain.contains(['.', 'e'])).map(Value::Float)
     };
-    let value = whole.or_else(fraction).ok_or_else(|| format!("bad number syntax: {written}"))?;
-    Ok((value, rest))
+    let value = whole.or_else(fraction).filter(|_| has_valid_underscores(written, radix));
+    Ok((value.ok_or_else(|| format!("bad number syntax: {written}"))?, rest))
+}
+
+/// Returns true if each underscore is between two digits, or between a base prefix and a digit.
+fn has_valid_underscores(number: &str, radix: u32) -> bool {
+    let is_digit = |c: char| c.is_digit(radix.max(10));
+    let number = number.trim_start_matches(['+', '-']).to_ascii_lowercase();
+    number.match_indices('_').all(|(at, _)| {
+        let (before, after) = (&number[..at], &number[at + 1..]);
+        let follows_prefix = matches!(before, "0x" | "0o" | "0b");
+        (follows_prefix || before.ends_with(is_digit)) && after.starts_with(is_digit)
+    })
 }
 
 /// Reads the string at the start of `text`, which begins with `"`, `'` or a backtick. Returns it
