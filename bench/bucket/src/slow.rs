@@ -24,9 +24,11 @@ use tokio::{runtime::Handle, sync::watch};
 
 use super::chain::{OpenRequest, RequestLog, Traffic};
 
-/// A round, see [`Delay::Rounds`], ends when no request has started for this long and no other
-/// thread is working.
-const QUIET: Duration = Duration::from_millis(15);
+/// A round, see [`Delay::Rounds`], ends when no request has started for this many ticks and no other
+/// thread is working. Elapsed time would not do: it also passes while the thread is preempted, and
+/// its other tasks cannot send their requests.
+const QUIET_TICKS: u32 = 8;
+const TICK: Duration = Duration::from_millis(2);
 /// If no request has started for this long, a round ends even if the runtime is busy. Its work may
 /// have nothing to do with the requests.
 const BUSY_MAX: Duration = Duration::from_secs(2);
@@ -155,14 +157,14 @@ impl Network {
 
 /// Answers all requests of a round together, see [`Delay::Rounds`].
 struct Rounds {
-    /// The time of the newest request.
-    newest: Mutex<Stopwatch>,
+    /// The number of requests so far.
+    started: AtomicU64,
     answered: watch::Sender<u64>,
 }
 
 impl Default for Rounds {
     fn default() -> Self {
-        Self { newest: Mutex::new(Stopwatch::start()), answered: watch::Sender::new(0) }
+        Self { started: AtomicU64::new(0), answered: watch::Sender::new(0) }
     }
 }
 
@@ -171,22 +173,24 @@ impl Rounds {
     async fn next(&self) {
         let mut answered = self.answered.subscribe();
         let present = *answered.borrow();
-        *self.newest.lock() = Stopwatch::start();
-        loop {
-            let quiet = self.newest.lock().elapsed();
-            if quiet >= BUSY_MAX || (quiet >= QUIET && others_are_idle()) {
+        let mut seen = self.started.fetch_add(1, Ordering::SeqCst) + 1;
+        let (mut ticks, mut quiet) = (0, Stopwatch::start());
+        while tokio::time::timeout(TICK, answered.wait_for(|round| *round != present))
+            .await
+            .is_err()
+        {
+            ticks += 1;
+            // Check this first: a thread that becomes idle has already counted its requests.
+            let may_end = others_are_idle() || quiet.elapsed() >= BUSY_MAX;
+            let started = self.started.load(Ordering::SeqCst);
+            if started != seen {
+                (seen, ticks, quiet) = (started, 0, Stopwatch::start());
+            } else if may_end && ticks >= QUIET_TICKS {
                 self.answered.send_if_modified(|round| {
                     let is_present = *round == present;
                     *round += u64::from(is_present);
                     is_present
                 });
-                return;
-            }
-            let rest = QUIET.saturating_sub(quiet).max(Duration::from_millis(1));
-            if tokio::time::timeout(rest, answered.wait_for(|round| *round != present))
-                .await
-                .is_ok()
-            {
                 return;
             }
         }
@@ -360,6 +364,23 @@ mod tests {
             .await;
         assert_eq!((traffic.requests, traffic.bytes, traffic.chain.len()), (102, 303, 3));
         assert_eq!((&*traffic.chain[0], &*traffic.chain[2]), ("LIST ", "GET t/7 2..5"));
+    }
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods, reason = "imitates preemption")]
+    async fn a_stalled_thread_does_not_end_a_round() {
+        let store = store(Delay::Rounds).await;
+        let stalled = async {
+            std::thread::sleep(TICK * 50);
+            for _ in 0..3 {
+                tokio::task::yield_now().await;
+            }
+            read(&store, 1).await
+        };
+        let (read, traffic) =
+            store.during(futures::future::try_join(read(&store, 0), stalled)).await;
+        read.unwrap();
+        assert_eq!((traffic.requests, traffic.chain.len()), (2, 1));
     }
 
     #[tokio::test]
