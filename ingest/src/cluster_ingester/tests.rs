@@ -213,7 +213,8 @@ async fn another_ingester_has_the_spans_of_a_dead_one() {
     };
     until("the end of its log", ended).await;
     assert_eq!(other.spans(&[]).await, 51);
-    assert!(segments(&*store, &log).await.unwrap().is_empty(), "no segment is left");
+    let removed = || async { segments(&*store, &log).await.unwrap().is_empty() };
+    until("the removal of all segments", removed).await;
 }
 
 #[tokio::test]
