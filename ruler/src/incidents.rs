@@ -24,7 +24,7 @@ use skein_base::{error::Result, time::Window};
 use skein_changes::{Changes, Incident};
 
 use self::{
-    matching::{follow, may_be_symptom},
+    matching::{follow, may_be_cascade, may_be_outliers, may_be_symptom},
     sighting::{FirstSighting, TOGETHER_SECONDS},
 };
 pub(crate) use self::{
@@ -110,7 +110,7 @@ pub(crate) async fn ongoing(
         undecided.retain(|lost| listed.iter().any(|found| explains(found, &lost.incident)));
         ongoing.append(&mut undecided);
     }
-    for incident in listed.iter().filter(|it| filter.admits(it)) {
+    for incident in listed.iter().filter(|it| filter.admits(it) && !may_be_outliers(it, end)) {
         let mut quiet_seconds = intermittent::quiet_seconds(incident, &listed, end);
         // Every analysis may fall into a pause.
         let within = intermittent::quiet_seconds_within(incident, end);
@@ -136,6 +136,7 @@ pub(crate) async fn ongoing(
                 && !incident.is_new_beside(known, window)
                 && !it.is_followed_by(incident, &listed))
                 || may_be_symptom(incident, known, end)
+                || may_be_cascade(incident, known, window)
         };
         if ongoing.iter().any(has_alert) {
             continue;

@@ -1,7 +1,7 @@
 //! Decides which incident of an analysis continues which known fault.
 
 use skein_base::time::Window;
-use skein_changes::{Incident, IncidentKind};
+use skein_changes::{Incident, IncidentKind, Operation};
 
 use super::{
     intermittent,
@@ -18,6 +18,10 @@ const PAUSE_SECONDS_MIN: u32 = 15;
 const EVIDENCE_REQUESTS_MIN: u64 = 100;
 /// The longest time for which an incident waits for this evidence.
 const EVIDENCE_SECONDS_MAX: u32 = 300;
+/// A few outliers can coincide by chance. A slowdown of less than half of the calls must reach this
+/// number of requests or this age.
+const OUTLIER_REQUESTS: u64 = 10;
+const OUTLIER_SECONDS: u32 = 60;
 
 /// Returns the known faults that the analysis lists as ongoing, and those that it does not list.
 pub(super) fn follow(
@@ -105,6 +109,40 @@ pub(super) fn may_be_symptom(found: &Incident, known: &Incident, now: u32) -> bo
         && found.services.iter().any(|it| known.services.contains(it))
         && found.impact.affected() < EVIDENCE_REQUESTS_MIN
         && (is_young || fails_alike)
+}
+
+/// Returns whether the faulty dependency in `known` may explain `found`. Callers that wait for a
+/// dependency run out of threads, so they slow down, and later time out before they call it.
+///
+/// `found` may also be an independent fault, so it waits only while the window has its baseline.
+pub(super) fn may_be_cascade(found: &Incident, known: &Incident, window: Window) -> bool {
+    let (origin, Window { start_seconds: start, end_seconds: now }) = (&found.origin, window);
+    let failed = |it: &Incident| it.impact.failed as f64 / it.impact.requests.max(1) as f64;
+    let is_origin =
+        |it: &Operation| it.service == origin.service && it.operation == origin.operation;
+    let is_explained = match found.kind {
+        IncidentKind::Errors => {
+            known.affected.iter().any(is_origin) && failed(found) <= failed(known)
+        }
+        IncidentKind::Latency => {
+            known.services.contains(&origin.service)
+                && found.impact.affected() < EVIDENCE_REQUESTS_MIN
+        }
+        _ => false,
+    };
+    is_explained
+        && known.origin.origin_type.is_shared()
+        && !origin.origin_type.is_shared()
+        && found.impact.affected() > 0
+        && now.saturating_sub(found.start) < EVIDENCE_SECONDS_MAX.min((now - start) / 3)
+}
+
+/// Returns whether it is too early to tell `found` from the usual tail latency.
+pub(super) fn may_be_outliers(found: &Incident, now: u32) -> bool {
+    found.kind == IncidentKind::Latency
+        && found.share < 0.5
+        && found.impact.affected() < OUTLIER_REQUESTS
+        && now.saturating_sub(found.start) < OUTLIER_SECONDS
 }
 
 impl Sighting {

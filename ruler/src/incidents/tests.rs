@@ -399,6 +399,60 @@ async fn the_backlog_behind_a_slow_host_does_not_fire_once_only_its_growth_is_li
 }
 
 #[tokio::test]
+async fn the_caller_of_a_failing_host_alerts_later_if_the_host_may_explain_it() {
+    use IncidentKind::{Errors, Latency};
+    // The host fails a fifth of all requests, until 2900.
+    for (kind, operation, affected, end, alerts) in [
+        (Errors, "order", 150, 2550, 1),
+        (Errors, "order", 150, 2850, 2),
+        (Errors, "order", 0, 2550, 2),
+        (Errors, "order", 500, 2550, 2),
+        (Errors, "browse", 150, 2550, 2),
+        (Latency, "browse", 20, 2550, 1),
+        (Latency, "browse", 20, 2850, 2),
+        (Latency, "browse", 150, 2550, 2),
+    ] {
+        let (of_host, of_caller) =
+            (shop(Errors, 2050..2900).incidents, shop(kind, 2400..end).incidents);
+        let incidents = move |window: Window| {
+            let (mut host, mut caller) = (of_host(window).pop(), of_caller(window).pop());
+            if let Some(it) = &mut host {
+                (it.origin.origin_type, it.origin.name) = (OriginType::Host, "bank".into());
+                it.services.push("edge".into());
+                it.affected.push(Operation { service: "edge".into(), operation: "order".into() });
+            }
+            if let Some(it) = &mut caller {
+                (it.origin.service, it.origin.operation) = ("edge".into(), operation.into());
+                (it.id, it.services) = ("caller".into(), vec!["edge".into()]);
+                (it.impact.failed, it.impact.requests) = (affected, 1000);
+            }
+            host.into_iter().chain(caller).collect::<Vec<_>>()
+        };
+        let answers = Answers { incidents: Box::new(incidents), ..shop(Errors, 2050..2900) };
+        let rule = rule("alert: A, changes: {}");
+        let report = replay(&evaluator(answers), rule, 1980..=3240, || {}).await.unwrap();
+        assert_eq!(report.firings.len(), alerts, "{kind} {operation} {affected} {end}: {report:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_few_slow_calls_alert_only_if_they_are_still_listed_after_a_minute() {
+    for (slowed, share, first) in [(4, 0.2, 32), (4, 1.0, 31), (20, 0.2, 31)] {
+        let slow = shop(IncidentKind::Latency, 1820..u32::MAX);
+        let impact = Impact { slowed, requests: 100, ..Impact::default() };
+        let listed = slow.incidents;
+        let incidents = move |window: Window| {
+            listed(window)
+                .into_iter()
+                .map(|it| Incident { impact, share, ..it })
+                .collect::<Vec<_>>()
+        };
+        let answers = Answers { incidents: Box::new(incidents), ..slow };
+        assert_eq!(minutes(&answers, &IncidentFilter::default(), 35).await, Some((first, 34)));
+    }
+}
+
+#[tokio::test]
 async fn a_rule_can_name_services_and_kinds() {
     let shop = shop(IncidentKind::Errors, 30 * 60..35 * 60);
     for (filter, is_wanted) in [
