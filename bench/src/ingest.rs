@@ -190,7 +190,7 @@ fn print_own(arguments: &Arguments, report: &Value) {
     );
     if report["spans"] != report["spans_in_blocks"] {
         println!(
-            "note: {} spans were sent, {} are in blocks (duplicate spans are stored once)",
+            "note: {} spans were sent, {} are in blocks (duplicates are stored once, and patch blocks repeat split traces)",
             report["spans"], report["spans_in_blocks"]
         );
     }
