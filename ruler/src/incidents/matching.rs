@@ -64,7 +64,8 @@ pub(super) fn follow(
             && own.impact.affected() == 0;
         // The end of a peak within the fault is not the end of the fault.
         let is_its_end = |it: &Incident| {
-            let is_same = it.id == own.id || (it.kind == own.kind && it.is_same_fault(own));
+            let is_same = it.id == own.id
+                || ((it.kind == own.kind || includes_slowdown(it, own)) && it.is_same_fault(own));
             is_same && it.end.is_some_and(|end| end >= own.start) && !is_later_stage(it, own)
         };
         match same.min_by_key(|it| (it.end.is_some(), it.id != own.id)) {
@@ -88,6 +89,13 @@ fn continues(found: &Incident, known: &Incident) -> bool {
     let is_outage = matches!(found.kind, IncidentKind::Errors | IncidentKind::Waiting)
         && found.owners().any(|it| it == known.origin.service);
     found.is_same_fault(known) || (is_silence && is_outage)
+}
+
+/// Returns whether `found` accounts for all slow requests of `known`. A slowdown with some timeouts is
+/// listed under its errors once it has ended.
+fn includes_slowdown(found: &Incident, known: &Incident) -> bool {
+    (found.kind, known.kind) == (IncidentKind::Errors, IncidentKind::Latency)
+        && (1..=found.impact.slowed).contains(&known.impact.slowed)
 }
 
 /// Returns whether a known fault has turned out to be a symptom of `found`.

@@ -453,6 +453,25 @@ async fn a_few_slow_calls_alert_only_if_they_are_still_listed_after_a_minute() {
 }
 
 #[tokio::test]
+async fn a_slowdown_ends_with_its_timeouts_only_if_their_incident_includes_it() {
+    for (slowed_at_end, last) in [(300, 35), (10, 39)] {
+        let slow = shop(IncidentKind::Latency, 1800..u32::MAX);
+        let (of_slow, of_errors) =
+            (slow.incidents, shop(IncidentKind::Errors, 1800..2000).incidents);
+        let incidents = move |window: Window| {
+            let (listed, slowed) = match window.end_seconds {
+                ..=2100 => (of_slow(window), 280),
+                _ => (of_errors(window), slowed_at_end),
+            };
+            let impact = Impact { slowed, requests: 1000, ..Impact::default() };
+            listed.into_iter().map(|it| Incident { impact, ..it }).collect::<Vec<_>>()
+        };
+        let answers = Answers { incidents: Box::new(incidents), ..slow };
+        assert_eq!(minutes(&answers, &IncidentFilter::default(), 40).await, Some((31, last)));
+    }
+}
+
+#[tokio::test]
 async fn a_rule_can_name_services_and_kinds() {
     let shop = shop(IncidentKind::Errors, 30 * 60..35 * 60);
     for (filter, is_wanted) in [
