@@ -55,6 +55,8 @@ pub enum Script {
     MistakeCostsOnlyCounts,
     /// Such counts are restored beside the files of a block that has expired rightly.
     MistakeJustAfterExpiry,
+    /// Such counts are all that is left of the tenant. Then a longer retention replaces the rules.
+    MistakeWithoutBlocks,
     /// Downsampled traces get late spans while a deletion is open, which is then cancelled.
     LateSpansBeforeCancellation,
     /// The block with such late spans also has a trace of a cancelled mask.
@@ -95,7 +97,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -108,6 +110,7 @@ impl Script {
         Self::AbandonedBlockWithoutManifest,
         Self::MistakeCostsOnlyCounts,
         Self::MistakeJustAfterExpiry,
+        Self::MistakeWithoutBlocks,
         Self::LateSpansBeforeCancellation,
         Self::LateSpansBesideCancelledMask,
         Self::HiddenRowsPastAllRules,
@@ -369,6 +372,12 @@ impl Script {
                 take(world, &[Send(Traffic::NoErrors), Index, Pass(Nanos(10 * DAY - HOUR))]);
                 undo_loss_of_counts(world);
             }
+            Self::MistakeWithoutBlocks => {
+                take(world, &[Send(Traffic::NoErrors), Index, PassRetention, hours(48)]);
+                undo_loss_of_counts(world);
+                take(world, &[SetPolicy(Policy { retention: 30 * DAY, ..short }), hours(8)]);
+                assert!(world.manifest().is_some_and(|it| it.counts_downsampled()));
+            }
             Self::LateSpansBeforeCancellation => cancel_after_late_spans(world, false),
             Self::LateSpansBesideCancelledMask => cancel_after_late_spans(world, true),
             Self::MaskUndoneBesideWeights => undo_mask_beside_weights(world),
@@ -447,7 +456,7 @@ fn send_new_user(world: &mut Simulation) {
     }
 }
 
-/// Removes the rules just after retention has dropped the last span, whose files are still there.
+/// Removes the rules as soon as retention has dropped the last span.
 fn undo_loss_of_counts(world: &mut Simulation) {
     let deadline = world.now() + DAY;
     while world.manifest().unwrap().totals().spans > 0 {

@@ -44,11 +44,12 @@ struct Expired {
 
 impl Expired {
     /// Returns `manifest` without the expired blocks, and without all else that arrived up to the cutoff.
-    /// With `has_rules`, a segment without blocks may still have the rollup of downsampled ones.
+    /// A segment without blocks may still have the rollup of downsampled ones, even if the rules are gone.
     fn taken_from(&self, mut manifest: Manifest, kept: &KeptTraces, has_rules: bool) -> Applied {
         manifest.cut_out(&self.indexed);
         // A segment without blocks may still hide rows of other segments, so it stays as long as they do.
-        let is_empty = manifest.totals().blocks == 0 && !has_rules;
+        let is_empty =
+            manifest.totals().blocks == 0 && !has_rules && !manifest.counts_downsampled();
         let has_expired = |unix_nano| is_empty || self.cutoff.is_some_and(|it| unix_nano <= it);
         let is_spared =
             |it: &&Arc<IndexSegment>| has_only_kept(it) || blocks_among(it, &kept.ending) > 0;

@@ -70,11 +70,15 @@ pub(super) struct GracePeriod {
     stored: Option<Option<Record>>,
     /// The checkpoint, until it is stored.
     checkpoint: Option<Checkpoint>,
+    /// True if that checkpoint is stored only if the grace period has no earlier one.
+    is_fallback: bool,
     /// True if another process may have changed the stored record.
     pub(super) is_outdated: bool,
     /// True once the age of the blocks was compared with the clock.
     has_checked_clock: bool,
     retry: Retry,
+    /// True if the last attempt found no permission.
+    is_denied: bool,
 }
 
 impl GracePeriod {
@@ -90,6 +94,13 @@ impl GracePeriod {
     /// Returns true if no block or segment may be deleted.
     pub(super) fn keeps_files(&self) -> bool {
         self.stored.is_none() || self.record.as_ref().is_some_and(Record::keeps_files)
+    }
+
+    /// Returns true if a restart would lose the checkpoint. Nothing waits for a store that denies it.
+    fn awaits_checkpoint(&self) -> bool {
+        let is_stored =
+            self.checkpoint.is_none() && self.stored.iter().flatten().any(Record::keeps_files);
+        self.keeps_files() && !is_stored && !self.is_denied
     }
 
     /// Returns the end of the grace period.
@@ -125,9 +136,9 @@ impl GracePeriod {
         self.read_record(pass, false).await
     }
 
-    /// Compares the settings with the stored ones. Returns false if these are not known; then
-    /// nothing may expire. Cost: one read per scheduler, one per cycle of a grace period, and one
-    /// write per change. A change during a grace period also needs a read.
+    /// Compares the settings with the stored ones. Returns false if these are not known, or if the
+    /// checkpoint is not stored yet; then nothing may expire. Cost: one read per scheduler, one per cycle
+    /// of a grace period, and one write per change. A change during a grace period also needs a read.
     pub(super) async fn follow_settings(
         &mut self,
         pass: &Pass<'_>,
@@ -144,19 +155,20 @@ impl GracePeriod {
         }
         let (now, cycle) = (pass.now(), pass.settings.compaction_cycle);
         match result {
-            Ok(()) if may_ask => self.retry = Retry::default(),
+            Ok(()) if may_ask => (self.retry, self.is_denied) = (Retry::default(), false),
             Ok(()) => {}
             Err(error) => {
                 if is_disk_full(&error) {
                     self.end_grace(pass, "the disk is full");
                 }
                 let failures = self.retry.fail(now, cycle / 2, backoff::WAIT_MAX / 4);
-                if failures.is_power_of_two() && error.kind() != ErrorKind::StoreDenied {
+                self.is_denied = error.kind() == ErrorKind::StoreDenied;
+                if failures.is_power_of_two() && !self.is_denied {
                     tracing::warn!(tenant = %pass.id, failures, %error, "failed to read or store the retention settings of a tenant");
                 }
             }
         }
-        self.stored.is_some()
+        self.stored.is_some() && !self.awaits_checkpoint()
     }
 
     async fn read_record(&mut self, pass: &Pass<'_>, is_new_cycle: bool) -> Result<()> {
@@ -207,7 +219,8 @@ impl GracePeriod {
         let has_blocks = view.manifest.is_some()
             || has_manifest
             || view.blocklist.known().any(|block| pass.settings.may_change(block));
-        if !has_blocks {
+        // A grace period may keep nothing but the rollups of expired segments.
+        if !has_blocks && !before.as_ref().is_some_and(Record::keeps_files) {
             return;
         }
         let (losses, mut grace) = match &before {
@@ -223,6 +236,10 @@ impl GracePeriod {
         };
         if !losses.is_empty() {
             let first = grace.unwrap_or_else(|| new_grace(pass, before.map(|it| it.policy)));
+            // `hold` takes no checkpoint, and an interrupted end of the period has deleted it.
+            if first.has_checkpoint && self.checkpoint.is_none() {
+                (self.checkpoint, self.is_fallback) = (Some(Checkpoint::of(&view, now)), true);
+            }
             grace = Some(Grace { since_unix_nano: now, is_restored: false, ..first });
             tracing::warn!(
                 tenant = %pass.id,
@@ -272,7 +289,7 @@ impl GracePeriod {
         }
         if !grace.has_checkpoint && may_lose(pass, view, grace.previous.as_ref(), policy) {
             grace.has_checkpoint = true;
-            self.checkpoint = Some(Checkpoint::of(view, now));
+            (self.checkpoint, self.is_fallback) = (Some(Checkpoint::of(view, now)), false);
         }
         None
     }
@@ -354,7 +371,9 @@ impl GracePeriod {
                 records::write(store, &record_path(id), &begun).await?;
                 self.stored = Some(Some(begun));
             }
-            records::write(store, &checkpoint_path(id), checkpoint).await?;
+            if !self.is_fallback || grace::read_checkpoint(store, id).await?.is_none() {
+                records::write(store, &checkpoint_path(id), checkpoint).await?;
+            }
             self.checkpoint = None;
         }
         Ok(())

@@ -134,9 +134,8 @@ impl Tenant {
         pass.may_expire &= pass.view().corrupt_deletions.is_empty();
 
         let has_manifest = self.catalog.manifests.is_stored;
-        let knows_settings =
-            self.grace.follow_settings(pass, has_manifest, markers.is_some()).await;
-        pass.may_expire &= knows_settings;
+        let is_undoable = self.grace.follow_settings(pass, has_manifest, markers.is_some()).await;
+        pass.may_expire &= is_undoable;
         if is_new_trigger {
             let own = trigger::own_unindexed(&pass.parts.catalog, pass.id);
             self.triggered = Some(own.into_iter().collect());

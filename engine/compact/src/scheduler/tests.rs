@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod grace_failures;
 mod grace_races;
 
 use std::{
