@@ -7,7 +7,10 @@ use std::{
 };
 
 use serde_json::Value;
-use skein_base::error::{Error, Result};
+use skein_base::{
+    clock::parse_rfc3339,
+    error::{Error, Result},
+};
 use skein_catalog::meta::META_NAME;
 
 use super::SECOND;
@@ -63,7 +66,11 @@ pub(super) fn live_blocks_of(tenant: &Path) -> Result<Vec<BlockFolder>> {
         let id = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let number = |key: &str| meta[key].as_u64().unwrap_or(0);
         let (spans, traces) = (number("totalSpans"), number("totalObjects"));
-        let times = (number("minStartUnixNano"), number("maxEndUnixNano"));
+        // Tempo's metas have only whole seconds, which are rounded down.
+        let time = |key: &str| meta[key].as_str().and_then(parse_rfc3339);
+        let start = meta["minStartUnixNano"].as_u64().or(time("startTime"));
+        let end = meta["maxEndUnixNano"].as_u64().or(time("endTime").map(|it| it + SECOND));
+        let times = (start.unwrap_or(0), end.unwrap_or(0));
         found.insert(id, BlockFolder { folder, spans, traces, times });
         replaced.extend(
             meta["replaces"]
@@ -101,6 +108,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_time_range_covers_tempo_blocks() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("single-tenant/a");
+        fs::create_dir_all(&folder).unwrap();
+        let meta =
+            json!({ "startTime": "1970-01-01T00:01:05Z", "endTime": "1970-01-01T00:01:08Z" });
+        fs::write(folder.join(META_NAME), meta.to_string()).unwrap();
+        assert_eq!(seconds_of_blocks(dir.path()).unwrap(), Some((65, 69)));
+    }
 
     #[test]
     fn replaced_blocks_do_not_count() {
