@@ -102,20 +102,28 @@ mod tests {
         folder
     }
 
+    /// Values of `hedge_requests_up_to`. A hedge would change the exact count of requests.
+    const UNHEDGED: u32 = 1;
+    const HEDGED: u32 = 0;
+
     /// Returns a bucket with objects, and a client of this program.
-    async fn open(objects: usize, delay: Delay) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
+    async fn open(objects: usize, hedging: u32) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
         let folder = folder_with(objects);
-        let bucket = Bucket::serve(folder.path(), delay, Faults::default()).await.unwrap();
-        with_client(bucket).await
+        let bucket = Bucket::serve(folder.path(), at_once(), Faults::default()).await.unwrap();
+        with_client(bucket, hedging).await
     }
 
-    async fn with_client(bucket: Bucket) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
+    async fn with_client(
+        bucket: Bucket,
+        hedging: u32,
+    ) -> (Bucket, Arc<dyn ObjectStore>, StoreMetrics) {
         let mut settings =
             StorageSettings { backend: skein_store::Backend::S3, ..Default::default() };
         settings.s3.bucket = NAME.into();
         settings.s3.endpoint = bucket.server.address.to_string();
         settings.s3.region = "us-east-1".into();
         settings.s3.insecure = true;
+        settings.s3.hedge_requests_up_to = hedging;
         settings.s3.access_key = "bench".into();
         settings.s3.secret_key = skein_store::Secret::new("bench");
         let metrics = StoreMetrics::new(&prometheus::Registry::new()).unwrap();
@@ -134,7 +142,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn it_answers_as_a_bucket_does() {
-        let (bucket, client, _) = open(2500, at_once()).await;
+        let (bucket, client, _) = open(2500, UNHEDGED).await;
         assert_eq!(client.list(None).try_collect::<Vec<_>>().await.unwrap().len(), 2500);
         assert_eq!(bucket.log().take().requests, 3, "pages of a thousand");
         let tail: Vec<ObjectMeta> =
@@ -155,7 +163,7 @@ mod tests {
     async fn a_folder_on_the_disk_is_listed_in_order_and_read_in_ranges() {
         let folder = folder_with(1500);
         let bucket = Bucket::serve_in_place(folder.path(), at_once()).await.unwrap();
-        let (bucket, client, _) = with_client(bucket).await;
+        let (bucket, client, _) = with_client(bucket, UNHEDGED).await;
         let listed: Vec<Path> =
             client.list(None).map_ok(|object| object.location).try_collect().await.unwrap();
         assert_eq!(listed, (0..1500).map(path).collect::<Vec<_>>());
@@ -166,7 +174,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn refused_and_hanging_requests_delay_nothing_for_long() {
-        let (bucket, client, metrics) = open(1000, at_once()).await;
+        let (bucket, client, metrics) = open(1000, HEDGED).await;
         let hang = Duration::from_secs(5);
         bucket.store.set_faults(Faults { refused: 0.05, hanging: 0.01, hang });
         let reads = async {
