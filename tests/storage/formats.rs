@@ -42,17 +42,7 @@ fn data_of_released_versions_opens_whole() {
         findings.within(release.file_name().unwrap().to_string_lossy());
         let folder = Arc::new(tempfile::tempdir().unwrap());
         unpack(&release.join("data.tar.zst"), folder.path());
-        let mut settings = nothing_is_cut();
-        // The samples grow older, and a query spans all their times.
-        let forever = json!({
-            "compactor": { "compaction": { "block_retention": "876000h" } },
-            "query_frontend": { "metrics": { "max_duration": "0s" } },
-        });
-        merge(&mut settings, forever);
-        if let Ok(own) = std::fs::read(release.join("settings.yaml")) {
-            merge(&mut settings, serde_yaml_ng::from_slice(&own).unwrap());
-        }
-        let mut server = Server::start_in(folder, settings);
+        let mut server = Server::start_in(folder, settings_of(&release));
         let answers: Vec<(String, String, usize, u64)> =
             serde_json::from_slice(&std::fs::read(release.join("answers.json")).unwrap()).unwrap();
         let counts: Vec<(String, String, f64)> = std::fs::read(release.join("counts.json"))
@@ -95,6 +85,21 @@ fn data_of_released_versions_opens_whole() {
         }
     }
     findings.finish();
+}
+
+/// Returns the settings with which the data of a release stays whole on any date.
+pub fn settings_of(release: &Path) -> Value {
+    let mut settings = nothing_is_cut();
+    // The samples grow older, and a query spans all their times.
+    let forever = json!({
+        "compactor": { "compaction": { "block_retention": "876000h" } },
+        "query_frontend": { "metrics": { "max_duration": "0s" } },
+    });
+    merge(&mut settings, forever);
+    if let Ok(own) = std::fs::read(release.join("settings.yaml")) {
+        merge(&mut settings, serde_yaml_ng::from_slice(&own).unwrap());
+    }
+    settings
 }
 
 /// Unpacks a compressed tar archive.

@@ -294,7 +294,7 @@ fn an_upgrade_keeps_the_spans_of_a_released_version() {
     assert_eq!(std::fs::metadata(&installed).unwrap().len(), binary().metadata().unwrap().len());
     std::fs::remove_file(installed).unwrap();
 
-    let server = Server::start_in(folder.clone(), nothing_is_cut());
+    let server = Server::start_in(folder.clone(), formats::settings_of(&release));
     let url = format!("skein -health -health.url http://{}/ready", server.client().addresses.http);
     let told = type_in(folder.path(), &ready, &[("skein -health", &url)]);
     assert!(told.contains("skein is ready"), "{told}");
