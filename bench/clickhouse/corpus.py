@@ -14,6 +14,8 @@ class Corpus:
     path: Path
     start: int
     end: int
+    # Arrivals are random, so the last trace may start after the end.
+    last_start: int
     needle: str
     needle_trace: str
 
@@ -23,7 +25,7 @@ class Corpus:
         truth = json.loads(Path(f"{path}.truth.json").read_text())
         needle, trace = next(iter(truth["needles"].items()))
         start = truth["arguments"]["start"]
-        return Corpus(path, start, start + truth["arguments"]["seconds"], needle, trace)
+        return Corpus(path, start, start + truth["arguments"]["seconds"], truth["last_start_ns"] // 10**9, needle, trace)
 
     def requests(self) -> Iterator[bytes]:
         """Yields the OTLP requests."""

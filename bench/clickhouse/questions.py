@@ -1,4 +1,4 @@
-"""The 38 questions, each as a request to Skein and as SQL for one table of ClickHouse."""
+"""The questions, each as a request to Skein and as SQL for one table of ClickHouse."""
 
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -35,7 +35,7 @@ class Skein:
     @property
     def window(self) -> dict[str, int]:
         """A window that has all spans."""
-        return {"start": self.corpus.start - 100, "end": self.corpus.end + 200}
+        return {"start": self.corpus.start - 100, "end": max(self.corpus.end, self.corpus.last_start) + 200}
 
     @property
     def within(self) -> str:
@@ -143,7 +143,7 @@ def questions(corpus: Corpus, table: str, exemplars: bool = False) -> Questions:
     """Returns the questions by name."""
     ours = Skein(corpus, exemplars)
     theirs = Table(table, ours.window)
-    return searches(ours, theirs) | metrics(ours, theirs) | listings(ours, theirs) | statements(ours, theirs) | small_service(ours, theirs)
+    return searches(ours, theirs) | metrics(ours, theirs) | listings(ours, theirs) | statements(ours, theirs) | small_service(ours, theirs) | joins(ours, theirs)
 
 
 def status_code(theirs: Table) -> str:
@@ -295,3 +295,46 @@ def small_service(ours: Skein, theirs: Table) -> Questions:
             Statement(f"SELECT {method} AS v, count() FROM {other} AND v != '' GROUP BY v", "rows"),
         ),
     }
+
+
+def joins(ours: Skein, theirs: Table) -> Questions:
+    """Joins, groups by trace, and a window function."""
+    service, own, other = '"resource.service.name"', f"spans WHERE {ours.within}", theirs.spans
+    failed = f"SELECT trace FROM {other} AND {ERROR}"
+    family = f"spans c JOIN spans p ON c.trace_id = p.trace_id AND c.parent_span_id = p.span_id WHERE c.{ours.within} AND p.{ours.within}"
+
+    def their_family(parents: str, children: str) -> str:
+        return (
+            f"(SELECT trace, span, service FROM {other} AND {parents}) p "
+            f"JOIN (SELECT trace, parent, service FROM {other} AND {children}) c ON c.trace = p.trace AND c.parent = p.span"
+        )
+
+    ranked = f"SELECT {service} AS service, duration_nanos, row_number() OVER (PARTITION BY {service} ORDER BY duration_nanos DESC) AS place FROM {own}"
+    pairs = {
+        "trace_count": (f"SELECT count(DISTINCT trace_id) FROM {own}", f"SELECT uniqExact(trace) FROM {other}"),
+        "service_traces": (
+            f"SELECT {service}, count(DISTINCT trace_id), count(*) FROM {own} GROUP BY 1",
+            f"SELECT service, uniqExact(trace), count() FROM {other} GROUP BY 1",
+        ),
+        "in_failed_traces": (
+            f"SELECT {service}, count(*) FROM {own} AND trace_id IN (SELECT trace_id FROM {own} AND status = 'error') GROUP BY 1",
+            f"SELECT service, count() FROM {other} AND trace IN ({failed}) GROUP BY 1",
+        ),
+        "self_join": (
+            f"SELECT p.{service} AS caller, c.{service} AS callee, count(*) FROM {family} GROUP BY 1, 2",
+            f"SELECT p.service, c.service, count() FROM {their_family('true', 'true')} GROUP BY 1, 2",
+        ),
+        "error_parents": (
+            f"SELECT p.{service}, count(*) FROM {family} AND c.status = 'error' GROUP BY 1",
+            f"SELECT p.service, count() FROM {their_family(f'trace IN ({failed})', ERROR)} GROUP BY 1",
+        ),
+        "trace_sizes": (
+            f"SELECT n, count(*) FROM (SELECT count(*) AS n FROM {own} GROUP BY trace_id) GROUP BY 1",
+            f"SELECT n, count() FROM (SELECT count() AS n FROM {other} GROUP BY trace) GROUP BY 1",
+        ),
+        "top_3_by_service": (
+            f"SELECT service, duration_nanos FROM ({ranked}) WHERE place <= 3",
+            f"SELECT service, nanos FROM {other} ORDER BY nanos DESC LIMIT 3 BY service",
+        ),
+    }
+    return {name: (ours.sql(statement), Statement(counterpart, "rows")) for name, (statement, counterpart) in pairs.items()}
