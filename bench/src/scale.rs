@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`load`] | sends rounds to a server, and has it index all blocks |
 //! | [`stored`] | adds up the bytes of blocks, patches and the catalog |
-//! | [`queries`] | the twelve queries |
+//! | [`queries`] | the queries |
 //! | [`ask`] | asks each query of a fresh server, over a slow bucket |
 
 mod ask;
@@ -71,14 +71,27 @@ pub(super) struct Arguments {
     #[arg(long, requires = "corpus", conflicts_with = "only")]
     load_only: bool,
     /// Run only these queries, separated by commas.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(queries::NAMES))]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(queries::names()))]
     only: Vec<String>,
+    /// Also run queries of Grafana, Jaeger's UI and root cause analysis. They need a corpus of the
+    /// shape `recorded`, and some scan all spans.
+    #[arg(long, conflicts_with_all = ["only", "load_only"])]
+    dashboard: bool,
     /// Simulated object store latency. Each request takes 0.8 to 1.2 times this value.
     #[arg(long, value_name = "TIME", default_value = "50ms", value_parser = parse_latency)]
     store_latency: Duration,
     /// Print JSON.
     #[arg(long)]
     json: bool,
+}
+
+impl Arguments {
+    fn selects(&self, query: &str) -> bool {
+        if self.only.is_empty() {
+            return self.dashboard || queries::BASIC.contains(&query);
+        }
+        self.only.iter().any(|name| name == query)
+    }
 }
 
 /// The rounds that a folder has.
@@ -145,7 +158,7 @@ async fn measure(arguments: &Arguments, dir: &Path) -> Result<()> {
         })?;
         let mut answers = Vec::new();
         for query in queries::of(&history) {
-            if arguments.only.is_empty() || arguments.only.iter().any(|name| name == query.name) {
+            if arguments.selects(query.name) {
                 answers.push(ask::measure(dir, &query, arguments.store_latency).await?);
             }
         }

@@ -425,10 +425,12 @@ mod soak {
 
         let asked = report(&[&scale[..], &["--json"]].concat());
         let queries = asked["queries"].as_array().unwrap();
-        assert_eq!(queries.len(), 12);
-        for query in queries {
+        let dashboard = report(&[&scale[..], &["--dashboard", "--json"]].concat());
+        let dashboard = dashboard["queries"].as_array().unwrap();
+        assert_eq!((queries.len(), dashboard.len()), (12, 26));
+        for query in queries.iter().chain(dashboard) {
             let expected = match query["name"].as_str().unwrap() {
-                "trace_missing" | "order_id_missing" => 0..=0,
+                name if name.ends_with("_missing") => 0..=0,
                 "needle" => 1..=1,
                 "sql_count" => all..=all,
                 _ => 1..=all,
