@@ -262,6 +262,8 @@ impl Refresh<'_> {
             (poller.catalog.segments(&poller.store), poller.corrupt(tenant, manifest));
         let ids = manifest.segments.iter().map(|segment| segment.id);
         let unusable: Vec<BlockId> = ids.filter(|&id| !segments.is_usable(tenant, id)).collect();
+        // The view omits an unusable segment, so its blocks must count as unindexed.
+        unread.extend(unreadable.extract_if(.., |segment| unusable.contains(&segment.id)));
         let mut heads = Vec::new();
         for block in &blocks {
             let folder = folders.get(&block.meta.id);
