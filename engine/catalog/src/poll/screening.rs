@@ -11,11 +11,11 @@ use futures::{
     future::{BoxFuture, try_join},
 };
 use object_store::{ObjectStore, path::Path};
-use skein_base::error::Result;
+use skein_base::{error::Result, tenant::TenantId};
 use skein_spans::BlockId;
 use skein_store::corruption;
 
-use super::{erasures::Erasure, refresh::Refresh, try_all};
+use super::{Poller, erasures::Erasure, refresh::Refresh, try_all};
 use crate::{
     Attempt, BlockMeta, Change, TenantBlocks, WithheldBlock,
     lookback::holders_of_hashes,
@@ -74,6 +74,36 @@ pub(super) fn may_be_old(manifest: Option<&Manifest>, block: &BlockMeta) -> bool
         .is_none_or(|last| block.created_unix_nano <= last)
 }
 
+impl Poller {
+    /// For a block that has arrived at `meta.created_unix_nano` or later, returns the latest arrival with
+    /// which it is screened for the erased traces that it may have. Returns None if it has none. Cost and
+    /// errors: those of screening one block.
+    pub async fn arrival_before_erasures(&self, meta: Arc<BlockMeta>) -> Result<Option<u64>> {
+        let (Some(reader), tenant) = (self.id_reader, &meta.tenant) else { return Ok(None) };
+        let mut erasures = self.list_erasures(tenant, meta.created_unix_nano).await?;
+        erasures.retain(|erasure| erasure.concerns(&meta));
+        if erasures.is_empty() {
+            return Ok(None);
+        }
+        let ids = (reader.trace_ids)(self.store.clone(), meta.clone()).await?;
+        let hashes: HashSet<u64> = ids.into_iter().map(tombstones::hash).collect();
+        let listing = entries(&erasures).into_iter().filter(|it| hashes.contains(&it.0));
+        let unknown = erasures.iter().filter(|erasure| erasure.tombstones.is_none());
+        let first_end = listing.map(|it| it.1).chain(unknown).map(|it| it.until_unix_nano).min();
+        let view = self.catalog.snapshot(tenant);
+        let newest = view.manifest.as_deref().and_then(Manifest::last_arrival_unix_nano);
+        Ok(first_end.map(|end| newest.map_or(end, |newest| end.min(newest))))
+    }
+
+    /// Returns the finished requests that may have ended after this time.
+    async fn list_erasures(&self, tenant: &TenantId, unix_nano: u64) -> Result<Vec<Erasure>> {
+        let (erased, done) =
+            try_join(self.list_records(tenant, "erased"), self.list_records(tenant, "done"))
+                .await?;
+        self.erasures_since(tenant, &erased, done, unix_nano).await
+    }
+}
+
 impl Refresh<'_> {
     /// Moves the blocks with erased traces from the blocklist of `view` to its withheld ones. `unindexed`
     /// are the blocks in doubt. The `indexed` ones are compared only with requests that are newer than
@@ -96,11 +126,7 @@ impl Refresh<'_> {
             unindexed.into_iter().map(|it| (it.created_unix_nano, None, it)).collect();
         blocks.extend(indexed.iter().map(|it| (newest, Some(it.serial), it.meta.clone())));
         let Some(oldest) = blocks.iter().map(|(since, ..)| *since).min() else { return Ok(()) };
-        let (poller, tenant) = (self.poller, self.tenant);
-        let (erased, done) =
-            try_join(poller.list_records(tenant, "erased"), poller.list_records(tenant, "done"))
-                .await?;
-        let erasures = poller.erasures_since(tenant, &erased, done, oldest).await?;
+        let erasures = self.poller.list_erasures(self.tenant, oldest).await?;
         let entries = entries(&erasures);
         let (mut reads, mut verdicts) = (Vec::new(), Vec::new());
         for (since, serial, meta) in blocks {

@@ -19,7 +19,6 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use skein_base::{
     clock::nanos,
     error::{Error, ErrorKind, Result},
-    tenant::TenantId,
 };
 use skein_blocks::native::{
     bloom::{self, BloomShard},
@@ -253,7 +252,7 @@ impl Metas {
         }
         let meta = match seen {
             Some(meta) => meta,
-            None => match rebuilt_meta(&pass.parts.store, tenant, id, pass.now()).await {
+            None => match rebuilt_meta(pass, id, marker_unix_nano).await {
                 Ok(meta) => Arc::new(meta),
                 Err(error) if error.is_damage() => {
                     tracing::warn!(%tenant, block = %id, %error, "failed to rebuild the meta.json of a block, because its other objects are corrupt or missing");
@@ -398,14 +397,16 @@ async fn check_blooms(store: &Arc<dyn ObjectStore>, meta: &Arc<BlockMeta>) -> Re
 /// Returns a meta for the block of an ingester, after verifying its data. It names no part of a log,
 /// so a replay may write the spans again, and they count once. Errors: `Data`, `NotFound`, and those
 /// of the store.
-async fn rebuilt_meta(
-    store: &Arc<dyn ObjectStore>,
-    tenant: &TenantId,
-    id: BlockId,
-    created_unix_nano: u64,
-) -> Result<BlockMeta> {
-    let meta = recover_meta(&**store, tenant, id).await?;
+async fn rebuilt_meta(pass: &Pass<'_>, id: BlockId, marker_unix_nano: u64) -> Result<BlockMeta> {
+    let (store, now) = (&pass.parts.store, pass.now());
+    let meta = recover_meta(&**store, pass.id, id).await?;
     // The bloom filter need not be sound: it can be written again.
     verify_block(store, &BlockMeta { bloom_shards: 0, ..meta.clone() }).await?;
+    // A block from an old copy of the store must not pass for one that has arrived after an erasure.
+    // Copying renews the time of its marker, but not that of its spans.
+    let created_unix_nano = marker_unix_nano.min(meta.max_end_unix_nano);
+    let earliest = Arc::new(BlockMeta { created_unix_nano, ..meta.clone() });
+    let latest = pass.parts.poller.arrival_before_erasures(earliest).await?;
+    let created_unix_nano = latest.map_or(now, |latest| latest.min(now));
     Ok(BlockMeta { created_unix_nano, replication_factor: 1, ..meta })
 }
