@@ -103,6 +103,20 @@ struct Found {
 }
 
 impl Erasures {
+    /// Returns the rows of a block that the undone requests may have deleted.
+    pub(super) fn undeleted_rows(&self, source: &SourceRef) -> Ranges {
+        let (mut traces, mut ids) = (Traces::of(source), BTreeSet::new());
+        for (request, (_, listed)) in self.undone.iter().zip(&self.undone_traces) {
+            if request.action == Action::Delete {
+                ids.extend(
+                    traces.among(listed).unwrap_or_else(|| traces.ids.iter().copied().collect()),
+                );
+            }
+        }
+        let rows = ids.into_iter().filter_map(|id| source.traces().rows_of(id));
+        rows.map(|rows| rows.start as u64..rows.end as u64).collect()
+    }
+
     /// `checkpoint_unix_nano` is the time of the source's manifest if there is no backup. Errors:
     /// those of the stores; `Data` for a corrupt open request; `Invalid` if one cannot be undone.
     pub(super) async fn read(context: &Context, checkpoint_unix_nano: Option<u64>) -> Result<Self> {

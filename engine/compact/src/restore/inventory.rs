@@ -71,6 +71,8 @@ pub(super) struct Index {
     pub(super) corrupt: BTreeSet<BlockId>,
     /// The number of spans that were downsampled out of each segment.
     pub(super) downsampled_spans: BTreeMap<BlockId, u64>,
+    /// The blocks that had these spans.
+    pub(super) downsampled_blocks: BTreeSet<BlockId>,
     /// For a downsampled block without hidden rows, the only segment that counts its spans.
     pub(super) counted_by: BTreeMap<BlockId, BlockId>,
 }
@@ -117,6 +119,7 @@ impl Index {
             let hidden = index.hidden.get(&block.serial).map_or(0, Ranges::count);
             *index.downsampled_spans.entry(segment).or_default() +=
                 block.meta.total_spans.saturating_sub(hidden);
+            index.downsampled_blocks.insert(block.meta.id);
             if hidden == 0 && block.origin() == Some(block.serial) {
                 index.counted_by.insert(block.meta.id, segment);
             }

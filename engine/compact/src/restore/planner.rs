@@ -221,9 +221,22 @@ fn gained_segments(context: &Context, survey: &Survey, index: &Index) -> u64 {
     only_in(&manifest, own.as_ref()).into_iter().filter(stays).count() as u64
 }
 
+/// Returns the number of segments that lose the exact counts of only a patch with weights. Such a patch
+/// has the late spans of downsampled traces. This loss is too small to justify a rollback.
+fn segments_with_estimated_patches(before: &Index, after: &Index) -> u64 {
+    let weighted = after.blocks.values().filter(|it| it.in_rollup && it.meta.downsampled.is_some());
+    let weighted = Ranges::of(weighted.map(|block| block.serial));
+    let whole = before.segments().iter().filter(|it| !it.is_cut && !it.counts_downsampled());
+    let whole: BTreeSet<BlockId> = whole.map(|segment| segment.id).collect();
+    let cut = after.segments().iter().filter(|it| it.is_cut && whole.contains(&it.id));
+    cut.filter(|segment| segment.serials.meets(&weighted)).count() as u64
+}
+
 /// Adds the facts that do not depend on the kind of plan.
 fn complete(context: &Context, survey: &Survey, changes: &Changes, report: &mut Report) {
     let erasures = &survey.erasures;
+    report.estimated_segments +=
+        segments_with_estimated_patches(&survey.target.index, &changes.index);
     report.source_blocks = survey.candidates.len() as u64;
     report.repaired_blocks = survey.repairs.keys().copied().collect();
     report.kept_traces = survey.new_kept.len() as u64;
@@ -612,7 +625,16 @@ impl<'a> Planner<'a> {
             || !block.hidden.is_empty() && self.may_lack_patch()
             || survey.erasures.may_concern(meta)
             || self.may_be_outdated(meta)
+            || self.may_have_uncounted_rows(meta)
             || self.coverage.may_cover_indexed(meta)
+    }
+
+    /// Returns true if an undone request may have deleted rows of a block before it was downsampled.
+    fn may_have_uncounted_rows(&self, meta: &BlockMeta) -> bool {
+        let index = &self.changes.index;
+        !self.survey.erasures.undone.is_empty()
+            && !index.downsampled_blocks.contains(&meta.id)
+            && !index.origins_of(meta).is_empty()
     }
 
     async fn try_restore(&mut self, candidate: &Candidate) -> Result<Outcome> {
@@ -623,7 +645,7 @@ impl<'a> Planner<'a> {
         }
         if !self.needs_comparison(candidate) {
             let spans = meta.total_spans - block.hidden.count();
-            return self.take(candidate, None, (spans, spans));
+            return self.take(candidate, None, (spans, spans, spans));
         }
         let block = if self.may_lack_patch() { &Block::whole(meta) } else { block };
         let found = self.coverage.compare(Side::Source, block, *is_live).await?;
@@ -666,17 +688,21 @@ impl<'a> Planner<'a> {
             && (rows == found.visible
                 || !erasures.has_masks
                     && (meta.tempo.is_some() || 2 * rows.count() > found.visible.count()));
-        let counts = (rows.count(), missing.count());
+        // Such rows must not make up for downsampled spans that the source lacks.
+        let uncounted =
+            self.may_have_uncounted_rows(meta).then(|| erasures.undeleted_rows(&found.source));
+        let counted = rows.without(&uncounted.unwrap_or_default());
+        let counts = (rows.count(), missing.count(), counted.count());
         self.take(candidate, (!is_whole).then_some(rows), counts)
     }
 
-    /// Adds `rows` of a block, or all of it. Of the `taken` spans, `missing` are in no other block.
-    /// Errors: `Data` if the block is known to be corrupt.
+    /// Adds `rows` of a block, or all of it. Of the `taken` spans, `missing` are in no other block, and
+    /// `counted` may have been downsampled. Errors: `Data` if the block is known to be corrupt.
     fn take(
         &mut self,
         candidate: &Candidate,
         rows: Option<Ranges>,
-        (taken, missing): (u64, u64),
+        (taken, missing, counted): (u64, u64, u64),
     ) -> Result<Outcome> {
         let meta = &candidate.block.meta;
         if let Some(reason) = self.verdicts.corruption(Side::Source, meta.id) {
@@ -694,7 +720,7 @@ impl<'a> Planner<'a> {
             .push(Addition { spans: missing, ..self.addition(Side::Source, meta, rows) });
         self.report.spans += missing;
         self.restored.push((meta.clone(), taken));
-        self.stop_counting(meta, taken);
+        self.stop_counting(meta, counted);
         Ok(Outcome::Done)
     }
 
