@@ -58,7 +58,7 @@ impl Simulation {
         self.wait_until_quiet();
     }
 
-    fn search_all(&mut self, window: Option<Window>) -> Result<BTreeSet<u128>> {
+    pub fn search_all(&mut self, window: Option<Window>) -> Result<BTreeSet<u128>> {
         let tenant = self.tenant().id.clone();
         self.run(async |node| {
             node.reader

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use object_store::ObjectStore;
 use skein_base::clock::Clock;
 use skein_catalog::cancellation::{Cancel, cancel};
 use skein_compact::restore::{Report, Restore, RestoreOptions, Undo};
@@ -11,7 +10,7 @@ use crate::{
     Situation,
     model::{Fate, Policy, Request, Tenant, Trace},
     process::Node,
-    store::Objects,
+    store::{Bucket, Objects},
     time::{HOUR, MINUTE},
     world::Simulation,
 };
@@ -80,10 +79,10 @@ impl Simulation {
         self.restart(0);
         if how == Recovery::Restore {
             self.end_faults();
-            let (focus, backup) = (self.focus, self.bucket.copy_with(objects));
+            let focus = self.focus;
             for at in 0..self.tenants.len() {
                 self.focus = at;
-                self.restore(Some(backup.clone()), Undo::None);
+                self.restore(Some(&objects), Undo::None);
             }
             self.focus = focus;
         }
@@ -155,9 +154,8 @@ impl Simulation {
         undone.retain(|_| undoes_all || !self.random.one_in(3));
         let ids = undone.iter().map(|request| request.id).collect();
         objects.retain(|path, _| !path.ends_with(MARK));
-        let backup = self.bucket.copy_with(objects);
         let undo = if undone.is_empty() { Undo::None } else { Undo::Only(ids) };
-        let report = self.restore(Some(backup), undo);
+        let report = self.restore(Some(&objects), undo);
         self.tenant_mut().merge(old, &undone, &report.warnings);
         // A restore with a problem leaves the requests in force, so their traces can get no late spans.
         for request in undone.iter().filter(|_| !report.problems.is_empty()) {
@@ -166,7 +164,7 @@ impl Simulation {
     }
 
     /// Runs `skein restore` until it is complete. It may be killed together with the process.
-    fn restore(&mut self, backup: Option<Arc<dyn ObjectStore>>, undo: Undo) -> Report {
+    fn restore(&mut self, backup: Option<&Objects>, undo: Undo) -> Report {
         if self.random.one_in(4) {
             self.bucket.state().kill_countdown = Some(self.random.below(40));
         }
@@ -174,19 +172,30 @@ impl Simulation {
         let settings = self.settings.compaction.of_tenant(&tenant.policy.overrides(self.merges));
         let (id, options) = (tenant.id.clone(), RestoreOptions { undo, ..Default::default() });
         self.note(format!("  restore with {:?}", options.undo));
-        let report = loop {
-            let (store, clock) = (self.bucket.reliable(), self.time.clone());
+        let clock = self.time.clone();
+        let prepare = |store, bucket: &Arc<Bucket>| {
+            let backup = backup.cloned().map(|objects| bucket.copy_with(objects));
             let (id, settings, options) = (id.clone(), settings.clone(), options.clone());
-            let mut restore = Restore::new(store, backup.clone(), clock, id, settings, options);
-            match self.run(async |_| restore.apply().await) {
-                Some(report) => break report.expect("the restore has failed"),
-                None => self.pass(11 * MINUTE),
+            Restore::new(store, backup, clock.clone(), id, settings, options)
+        };
+        let mut warns_of_estimates = false;
+        let report = loop {
+            let before = self.objects();
+            let mut restore = prepare(self.bucket.reliable(), &self.bucket);
+            if let Some(report) = self.run(async |_| restore.apply().await) {
+                break report.expect("the restore has failed");
             }
+            // It may have committed. Then only its plan has the warning, and no later report.
+            let apart = Arc::new(Bucket::new(0, clock.clone(), false));
+            let mut killed = prepare(apart.copy_with(before), &apart);
+            let plan = self.run(async |_| killed.plan().await).unwrap().unwrap();
+            warns_of_estimates |= plan.estimated_segments > 0;
+            self.pass(11 * MINUTE);
         };
         self.note(format!("  {report:?}"));
         let is_all_outdated = report.outdated_blocks > 0 && report.blocks == 0;
         assert!(report.problems.len() <= is_all_outdated.into(), "the restore is incomplete");
-        if report.estimated_segments > 0 {
+        if warns_of_estimates || report.estimated_segments > 0 {
             self.tenant_mut().spans_mut().for_each(|it| it.is_estimated |= it.may_be_downsampled);
         }
         // The process learns of the restore within a cycle of its scheduler.

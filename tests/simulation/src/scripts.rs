@@ -7,6 +7,7 @@ use skein_catalog::{
     deletions::{Action, Deletion, Receipt},
     manifest::{IndexSegment, manifest_path},
     restore_lock::{self, Journal},
+    segment::segment_path,
 };
 use skein_proto::otlp::trace::v1::span::Link;
 use skein_spans::BlockId;
@@ -93,11 +94,17 @@ pub enum Script {
     MaskUndoneBesideWeights,
     /// A trace grows until it fits no patch. It is downsampled, and then masked.
     GrowingTrace,
+    /// A move brings back a block that was copied before it had its meta, and was erased from since.
+    MoveWithUnfinishedBlock,
+    /// A corrupt segment becomes unreadable before the scheduler has replaced it.
+    CorruptSegmentTurnsUnreadable,
+    /// An undone deletion returns as many spans as were sent after the backup and then downsampled.
+    DeletionUndoneBesideLateSpans,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 34] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -129,6 +136,9 @@ impl Script {
         Self::ResendsDuringAndAfterErasure,
         Self::MaskUndoneBesideWeights,
         Self::GrowingTrace,
+        Self::MoveWithUnfinishedBlock,
+        Self::CorruptSegmentTurnsUnreadable,
+        Self::DeletionUndoneBesideLateSpans,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -176,6 +186,25 @@ impl Script {
                 assert_eq!(world.tenant().erased.len(), 2);
                 take(world, &[EndMove, hours(2), hours(2), hours(2)]);
                 world.assert_erased_text_is_gone();
+            }
+            Self::MoveWithUnfinishedBlock => {
+                for is_mask in [true, false] {
+                    take(world, &[send, Flush, BeginMove]);
+                    for path in world.objects().keys() {
+                        if let Some(block) = path.strip_prefix("@catalog/new/") {
+                            world.first_copy.remove(&format!("{block}/meta.json"));
+                        }
+                    }
+                    take(world, &[send, Index]);
+                    let first = world.tenant().traces.values().filter(|it| !it.is_erasing());
+                    let copied = first.filter(|trace| trace.spans[0].sent + HOUR > world.now());
+                    world.subject = copied.min_by_key(|it| it.spans[0].id).map(|it| it.id);
+                    world.take(Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true }));
+                    take(world, &[hours(2), hours(2), send, Index, hours(2)]);
+                    take(world, &[EndMove, Index, hours(2), hours(2), hours(2)]);
+                    world.assert_erased_text_is_gone();
+                }
+                assert_eq!(world.tenant().erased.len(), 2);
             }
             Self::MoveWithCancellation => take(
                 world,
@@ -381,6 +410,8 @@ impl Script {
             Self::LateSpansBeforeCancellation => cancel_after_late_spans(world, false),
             Self::LateSpansBesideCancelledMask => cancel_after_late_spans(world, true),
             Self::MaskUndoneBesideWeights => undo_mask_beside_weights(world),
+            Self::DeletionUndoneBesideLateSpans => undo_deletion_beside_late_spans(world),
+            Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
             Self::HiddenRowsPastAllRules => erase_hidden_rows(world),
             Self::LinkInUnlistedCallTable => erase_link_target(world, false),
             Self::LinkToExpiredSegment => erase_link_target(world, true),
@@ -506,7 +537,47 @@ fn undo_mask_beside_weights(world: &mut Simulation) {
     world.take(Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true }));
     world.merge_backup(true);
     assert!(world.tenant().erased.is_empty());
+    assert!(world.tenant().traces[&old[0]].spans[0].is_estimated, "the restore does not warn");
+    // The rule retains all of the patch, so its counts must stay exact nevertheless.
+    world.tenant_mut().spans_mut().for_each(|span| span.is_estimated = false);
     take(world, &[Index, PassRetention]);
+}
+
+fn undo_deletion_beside_late_spans(world: &mut Simulation) {
+    use Step::*;
+    world.send(Traffic::NoErrors);
+    let others: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    send_new_user(world);
+    // The rule for errors keeps the deleted trace, so the restore wants it back.
+    world.send_late_to(&[world.subject.unwrap()], true);
+    take(world, &[Index, BackUp]);
+    world.send_late_to(&others[..2], false);
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    take(world, &[erase, PassRetention]);
+    world.merge_backup(true);
+    assert!(world.tenant().erased.is_empty());
+    let late = world.tenant().traces[&others[0]].spans.last().unwrap();
+    assert!(late.is_estimated, "the restore has lost counts without a warning");
+    world.take(Index);
+}
+
+fn archive_corrupt_segment(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
+    let tenant = world.tenant().id.clone();
+    let path = segment_path(&tenant, world.manifest().unwrap().segments[0].id);
+    world.kill(0);
+    let zeros = vec![0; world.objects()[path.as_ref()].bytes.len()];
+    let tag = world.bucket.set(path.as_ref(), zeros.into());
+    world.settings.has_compactor = false;
+    world.restart(0);
+    // The query that finds the corruption may fail.
+    _ = world.search_all(None);
+    let all = world.search_all(None).unwrap();
+    assert_eq!(all.len(), world.tenant().traces.len());
+    world.bucket.state().refused.insert(tag, Refusal::Archived);
+    world.run(async |node| node.reader.poller.reconcile(&tenant).await.map(drop).unwrap());
+    assert_eq!(world.search_all(None).unwrap(), all);
 }
 
 fn erase_hidden_rows(world: &mut Simulation) {
