@@ -553,7 +553,12 @@ fn undo_deletion_beside_late_spans(world: &mut Simulation) {
     take(world, &[Index, BackUp]);
     world.send_late_to(&others[..2], false);
     let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    let last = world.last_span_id;
     take(world, &[erase, PassRetention]);
+    // The step may send a span to the deleted trace. It never comes back, and the model would undo nothing.
+    for trace in world.tenant_mut().traces.values_mut() {
+        trace.spans.retain(|span| span.id <= last);
+    }
     world.merge_backup(true);
     assert!(world.tenant().erased.is_empty());
     let late = world.tenant().traces[&others[0]].spans.last().unwrap();
