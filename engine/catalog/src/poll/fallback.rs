@@ -67,6 +67,7 @@ impl Refresh<'_> {
 /// The blocks of a segment that is left out count as unindexed.
 pub(super) fn sound_parts(
     manifest: &Manifest,
+    indexed: &[Arc<IndexedBlock>],
     unusable: &[BlockId],
     gone: &[Arc<IndexedBlock>],
     counting_twice: &[BlockId],
@@ -80,6 +81,14 @@ pub(super) fn sound_parts(
     let mut manifest = manifest.clone();
     let left_out: Vec<Arc<IndexSegment>> = manifest.segments.extract_if(.., is_left_out).collect();
     manifest.cut_out(gone);
+    // Their hidden rows count again, and the copies may have moved on to a segment that stays. Queries
+    // find such duplicates only if one of the blocks is unindexed.
+    let mut uncovered = indexed.to_vec();
+    uncovered.retain(|block| {
+        block.meta.downsampled.is_none()
+            && left_out.iter().any(|it| it.hides.contains(block.serial))
+    });
+    manifest.cut_out(&uncovered);
     let miscounts = |segment: &IndexSegment| {
         let lacks_corrections = left_out.iter().any(|other| other.hides.meets(&segment.serials));
         lacks_corrections || counting_twice.contains(&segment.id)

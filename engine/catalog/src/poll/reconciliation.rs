@@ -203,8 +203,9 @@ impl Refresh<'_> {
             None => Some(manifest.clone()),
             Some(_) => {
                 (manifest.counts_downsampled() || !compared.unreadable.is_empty()).then(|| {
-                    let Compared { unusable, gone, .. } = &compared;
-                    Arc::new(sound_parts(manifest, unusable, gone, &reconciliation.counting_twice))
+                    let Compared { blocks, unusable, gone, .. } = &compared;
+                    let twice = &reconciliation.counting_twice;
+                    Arc::new(sound_parts(manifest, blocks, unusable, gone, twice))
                 })
             }
         });
