@@ -120,6 +120,11 @@ impl Deletions {
         self.iter().any(|deletion| deletion.mask.is_none() && deletion.has(trace))
     }
 
+    /// Returns true if a mask lists the trace.
+    pub(super) fn masks(&self, trace: u128) -> bool {
+        self.iter().any(|deletion| deletion.mask.is_some() && deletion.has(trace))
+    }
+
     /// Returns true if no block of `segment` needs a change.
     pub(super) fn have_purged(&self, segment: &IndexSegment) -> bool {
         self.iter().all(|deletion| segment.purged_of.contains(&deletion.id))

@@ -119,10 +119,15 @@ impl Deciding<'_> {
         times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
         trace.times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
         trace.is_deduplicated &= pieces.is_empty() && doubt.is_none();
-        if doubt.is_some() || self.holders.new_stage_nanos() > 0 {
+        let is_oversized = trace.distinct_spans.is_some() || self.is_oversized(&pieces);
+        let is_checked = trace.distinct_spans.is_some()
+            && pieces.iter().all(|it| self.holders[it.holder].serial.is_some());
+        // A span differs from its masked copy until it is masked too.
+        let awaits_mask = is_oversized && !is_checked && self.indexing.deletions.masks(trace.id);
+        if doubt.is_some() || self.holders.new_stage_nanos() > 0 || awaits_mask {
             // Duplicates cannot be removed now, so queries must look for them in all blocks.
             trace.distinct_spans = trace.distinct_spans.filter(|_| pieces.is_empty());
-        } else if trace.distinct_spans.is_some() || self.is_oversized(&pieces) {
+        } else if is_oversized {
             let before = trace.distinct_spans;
             self.finder.mark(self.holders, &mut pieces, before.is_some()).await?;
             let new = pieces
