@@ -14,6 +14,7 @@ use skein_spans::BlockId;
 
 use crate::{
     Situation,
+    checks::Questions,
     corruption::Target,
     erasing::Erasure,
     mishaps::GRACE_SECONDS,
@@ -100,11 +101,15 @@ pub enum Script {
     CorruptSegmentTurnsUnreadable,
     /// An undone deletion returns as many spans as were sent after the backup and then downsampled.
     DeletionUndoneBesideLateSpans,
+    /// Spans of an oversized trace are sent again after a mask has rewritten their first copies.
+    ResendsToMaskedOversizedTrace,
+    /// A corrupt segment hides rows whose copies have moved on to a later segment.
+    CorruptSegmentBetweenCopies,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 36] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -139,6 +144,8 @@ impl Script {
         Self::MoveWithUnfinishedBlock,
         Self::CorruptSegmentTurnsUnreadable,
         Self::DeletionUndoneBesideLateSpans,
+        Self::ResendsToMaskedOversizedTrace,
+        Self::CorruptSegmentBetweenCopies,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -412,6 +419,8 @@ impl Script {
             Self::MaskUndoneBesideWeights => undo_mask_beside_weights(world),
             Self::DeletionUndoneBesideLateSpans => undo_deletion_beside_late_spans(world),
             Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
+            Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
+            Self::ResendsToMaskedOversizedTrace => resend_to_masked_oversized_trace(world),
             Self::HiddenRowsPastAllRules => erase_hidden_rows(world),
             Self::LinkInUnlistedCallTable => erase_link_target(world, false),
             Self::LinkToExpiredSegment => erase_link_target(world, true),
@@ -566,18 +575,64 @@ fn undo_deletion_beside_late_spans(world: &mut Simulation) {
     world.take(Index);
 }
 
-fn archive_corrupt_segment(world: &mut Simulation) {
+fn resend_to_masked_oversized_trace(world: &mut Simulation) {
     use Step::*;
-    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
-    let tenant = world.tenant().id.clone();
-    let path = segment_path(&tenant, world.manifest().unwrap().segments[0].id);
+    world.merges = false;
+    world.write_overrides();
+    world.settings.compaction.max_compaction_spans = SMALL_PATCH_SPANS;
+    take(world, &[Grow; 7]);
+    let mask = Erasure { is_mask: true, is_by_query: false, is_of_subject: true };
+    take(world, &[Erase(mask), Index]);
+    let id = world.subject.unwrap();
+    world.resend_from(id, world.tenant().traces[&id].spans.len() - 2);
+    world.take(Index);
+    take(world, &[Pass(Nanos(3 * HOUR)); 3]);
+    assert_eq!(world.tenant().erased.len(), 1);
+    take(world, &[Pass(Nanos(2 * HOUR)), Index]);
+    assert!(world.manifest().unwrap().split.iter().any(|it| it.distinct_spans.is_some()));
+}
+
+/// Overwrites a segment, and lets a process without a compactor find that out. Returns the new tag.
+fn corrupt_unrepaired(world: &mut Simulation, segment: BlockId) -> u64 {
+    let path = segment_path(&world.tenant().id, segment);
     world.kill(0);
     let zeros = vec![0; world.objects()[path.as_ref()].bytes.len()];
     let tag = world.bucket.set(path.as_ref(), zeros.into());
+    world.bucket.state().objects.retain(|path, _| !path.starts_with("@catalog/replicas/"));
     world.settings.has_compactor = false;
     world.restart(0);
     // The query that finds the corruption may fail.
     _ = world.search_all(None);
+    tag
+}
+
+fn corrupt_segment_between_copies(world: &mut Simulation) {
+    use Step::*;
+    world.merges = false;
+    world.write_overrides();
+    // Only a tenant with downsampled days goes on using the rest of its manifest.
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    world.take(SetPolicy(Policy { retention: 10 * DAY, ..KEEPING_ERRORS }));
+    (0..8).for_each(|_| world.send(Traffic::NoErrors));
+    // The patch of a larger trace would stay where it is.
+    world.subject = world.any_trace(|_, it| it.spans.len() == 1 && it.spans[0].is_protected());
+    for _ in 0..2 {
+        take(world, &[Index, Pass(Nanos(2 * DAY))]);
+        world.send_late_to(&[world.subject.unwrap()], false);
+    }
+    world.take(Index);
+    let segments = world.manifest().unwrap().segments;
+    let between = segments.iter().find(|it| it.hidden.is_some() && it.totals.blocks == 0);
+    corrupt_unrepaired(world, between.unwrap().id);
+    let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], world.subject);
+    world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+fn archive_corrupt_segment(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
+    let tenant = world.tenant().id.clone();
+    let tag = corrupt_unrepaired(world, world.manifest().unwrap().segments[0].id);
     let all = world.search_all(None).unwrap();
     assert_eq!(all.len(), world.tenant().traces.len());
     world.bucket.state().refused.insert(tag, Refusal::Archived);
