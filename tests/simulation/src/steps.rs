@@ -240,7 +240,8 @@ impl Simulation {
         self.check_all_tenants();
         let objects = self.objects();
         let is_left = |path: &&String| !PERMANENT.iter().any(|prefix| path.starts_with(prefix));
-        let left: Vec<_> = objects.keys().filter(is_left).collect();
+        let mut left: Vec<_> = objects.keys().filter(is_left).collect();
+        left.retain(|path| !self.ownerless.contains(path));
         assert!(left.is_empty(), "all spans have expired, but these objects stay: {left:#?}");
         let logs = objects.keys().filter(|path| path.starts_with(WAL_OWNERS)).count();
         assert_eq!(logs, 1, "records of ended WALs stay");

@@ -49,6 +49,8 @@ pub struct Simulation {
     pub backup: Option<Backup>,
     /// The first copy of a store that is being moved.
     pub first_copy: Objects,
+    /// The objects that came back into a directory without blocks or a manifest, where Skein deletes nothing.
+    pub ownerless: Vec<String>,
     /// While the settings are wrong: the number of processes that had started before.
     pub mistake: Option<u64>,
     pub starts: u64,
@@ -89,6 +91,7 @@ impl Simulation {
             damage: None,
             backup: None,
             first_copy: Objects::new(),
+            ownerless: Vec::new(),
             mistake: None,
             starts: 0,
             calm_since: 0,
