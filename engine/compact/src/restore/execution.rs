@@ -38,7 +38,7 @@ use super::{
     BLOCKS_AT_ONCE, Context, Report, Side, State,
     copying::{copy, copy_segment},
     erasures::{Listed, list_finished},
-    planner::{Plan, plan},
+    plan::{Plan, plan},
     staging::{Addition, Staged, newest_first},
     survey::Repair,
     unreadable,

@@ -22,6 +22,7 @@
 //! | `survey` | reads both stores, and finds the corrupt blocks that can be repaired in place |
 //! | `coverage` | finds the spans of a block that other blocks have |
 //! | `planner` | decides which blocks are copied and replaced |
+//! | `plan` | chooses between adding blocks and a rollback |
 //! | `manifest` | changes to a manifest |
 //! | `verdicts` | verifies blocks and index segments, each once |
 //! | `downloads` | brings them into memory, within a budget |
@@ -38,6 +39,7 @@ mod erasures;
 mod execution;
 mod inventory;
 mod manifest;
+mod plan;
 mod planner;
 mod resumption;
 mod staging;
@@ -295,7 +297,7 @@ impl Restore {
     /// all blocks of the store once; reads the blocks of the source that the store lacks. Errors: those
     /// of the stores; `Invalid` if a request cannot be undone; `Data` for a corrupt open deletion.
     pub fn plan(&mut self) -> BoxFuture<'_, Result<Report>> {
-        planner::dry_run(&self.context, &mut self.state).boxed()
+        plan::dry_run(&self.context, &mut self.state).boxed()
     }
 
     /// Restores, whether or not a scheduler runs. After an error, or if the future is dropped, nothing

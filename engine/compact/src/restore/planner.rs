@@ -11,23 +11,17 @@ use std::{
 };
 
 use skein_base::error::{Error, Result};
-use skein_catalog::{
-    BlockMeta,
-    manifest::{IndexSegment, Manifest},
-    ranges::Ranges,
-};
+use skein_catalog::{BlockMeta, manifest::IndexSegment, ranges::Ranges};
 use skein_spans::BlockId;
 
 use super::{
-    Context, Report, Side, State,
+    Context, Report, Side,
     coverage::{Comparison, Coverage, Origin},
     erasures::requests_in,
     inventory::{Block, Index},
-    manifest::only_in,
     overlap, seconds_of,
     staging::Addition,
     survey::{Candidate, Survey},
-    unreadable,
     verdicts::Verdicts,
 };
 use crate::{
@@ -37,9 +31,6 @@ use crate::{
 
 /// Blocks are merged only if they arrived within this time, unless they are downsampled.
 const MERGE_WINDOW_NANOS: u64 = 24 * 3_600 * 1_000_000_000;
-
-/// Before a rollback, the blocks that arrived within this time of the newest one are appended.
-const EARLY_NANOS: u64 = 48 * 3_600 * 1_000_000_000;
 
 /// The changes of a restore.
 #[derive(Debug, Default)]
@@ -68,221 +59,16 @@ impl Changes {
     }
 }
 
-/// The changes with the facts that they rest on.
-pub(super) struct Plan {
-    pub(super) survey: Survey,
+/// One way to restore: by adding blocks, or by a rollback.
+pub(super) struct Draft {
     pub(super) changes: Changes,
     pub(super) report: Report,
-}
-
-/// One way to restore: by adding blocks, or by a rollback.
-struct Draft {
-    changes: Changes,
-    report: Report,
     /// True if the store already has the spans of some block of the source.
-    has_present_blocks: bool,
+    pub(super) has_present_blocks: bool,
 }
 
-/// Plans, and verifies the blocks of the source that the plan would copy.
-pub(super) async fn dry_run(context: &Context, state: &mut State) -> Result<Report> {
-    let records = unreadable::find(context).await?;
-    if !records.is_empty() {
-        return Ok(Report {
-            repaired_records: records.into_iter().map(|(path, _)| path.into()).collect(),
-            warnings: vec!["the rest of the plan depends on these unreadable objects".to_owned()],
-            ..Report::default()
-        });
-    }
-    loop {
-        let Plan { survey, changes, report } = plan(context, state).await?;
-        let repairs = survey.repairs.into_values().filter(|it| it.needs_files).map(|it| it.meta);
-        let additions = changes.additions().into_iter().filter(|it| it.side == Side::Source);
-        let metas: Vec<_> = additions.map(|it| it.meta).chain(repairs).collect();
-        let corrupt = state.verdicts.corrupt_in_source();
-        state.verdicts.verify(context, Side::Source, &metas).await?;
-        if state.verdicts.corrupt_in_source() == corrupt {
-            return Ok(report);
-        }
-    }
-}
-
-/// Reads both stores and makes a plan. Errors: see [`Restore::plan`](super::Restore::plan).
-pub(super) async fn plan(context: &Context, state: &mut State) -> Result<Plan> {
-    let survey = Survey::read(context, state).await?;
-    let verdicts = &mut state.verdicts;
-    let must_roll_back = context.cancelled.is_some() && survey.source.manifest.is_some();
-    let Draft { mut changes, mut report, has_present_blocks } =
-        Planner::new(context, verdicts, &survey).run(must_roll_back).await?;
-    let is_all_outdated = report.outdated_blocks > 0 && report.blocks + state.done.blocks == 0;
-    if !must_roll_back && may_roll_back(context, &survey) {
-        // Only a checkpoint is certain to have all blocks, so a backup needs a better reason.
-        let is_better =
-            report.estimated_segments > 0 || context.backup.is_none() && changes.needs_lock;
-        if is_better || gained_segments(context, &survey, &survey.source) > 0 {
-            let Draft { changes: rollback, report: facts, .. } =
-                Planner::new(context, verdicts, &survey).run(true).await?;
-            let exact_segments = gained_segments(context, &survey, &rollback.index);
-            if exact_segments > 0
-                || is_better && facts.estimated_segments <= report.estimated_segments
-            {
-                // A rollback copies blocks without the comparison that yields these facts.
-                let Report { spans, left_out, warnings, .. } = report;
-                // It may bring back a downsampled block where the first draft took the full one.
-                let copied: u64 = rollback.copied.values().map(|it| it.meta.total_spans).sum();
-                let spans = spans.min(copied + facts.spans);
-                report = Report { spans, left_out, warnings, exact_segments, ..facts };
-                changes = Changes { early: early(context, &changes, &rollback), ..rollback };
-            }
-        }
-    }
-    let is_reduced = survey.grace.as_ref().is_some_and(|it| it.is_reduced(&context.settings));
-    // Correct settings may retain only the counts of the source's spans.
-    let retains_nothing = !has_present_blocks && report.blocks + report.exact_segments == 0;
-    if is_all_outdated && (is_reduced || retains_nothing) {
-        report.problems.push(
-            "these settings would remove the blocks again at once; correct the retention first, and name the corrected configuration after --".to_owned(),
-        );
-    }
-    report.warnings.extend(verdicts.deleted.iter().map(|id| {
-        format!("block {id} of the source was deleted before it could be copied: its spans are restored only if another block has them")
-    }));
-    complete(context, &survey, &changes, &mut report);
-    report.add_earlier(&state.done);
-    Ok(Plan { survey, changes, report })
-}
-
-/// Returns the newest blocks that both plans copy whole, and that no rollup of downsampled spans
-/// concerns. A running scheduler indexes them in vain, so the older ones wait for the rollback.
-fn early(context: &Context, append: &Changes, rollback: &Changes) -> Vec<Addition> {
-    let is_whole = |it: &&Addition| it.keeps_id && it.rows.is_none();
-    let additions = rollback.additions();
-    let shared: BTreeSet<BlockId> =
-        additions.iter().filter(is_whole).map(|it| it.meta.id).collect();
-    let newest = additions.iter().map(|it| it.meta.created_unix_nano).max().unwrap_or_default();
-    let is_early = |Addition { meta, .. }: &&Addition| {
-        !append.needs_lock
-            && shared.contains(&meta.id)
-            && newest.saturating_sub(meta.created_unix_nano) <= EARLY_NANOS
-            && !has_outlived(
-                meta.created_unix_nano,
-                context.settings.block_retention,
-                context.now(),
-            )
-            && meta.downsampled.is_none()
-            && rollback.index.origins_of(meta).is_empty()
-    };
-    append.added.iter().filter(is_whole).filter(is_early).cloned().collect()
-}
-
-/// Returns true if the source's manifest can replace that of the store without a loss.
-fn may_roll_back(context: &Context, survey: &Survey) -> bool {
-    if survey.source.manifest.is_none() || context.is_partial() || !survey.erasures.allows_rollback
-    {
-        return false;
-    }
-    if context.backup.is_none() {
-        return true;
-    }
-    // The backup must have the spans or the counts of all that the store has downsampled.
-    let arrivals = || survey.candidates.iter().map(|it| it.block.meta.created_unix_nano);
-    let of_segments = survey.source.segments().iter().map(|segment| segment.last_arrival_unix_nano);
-    let newest = arrivals().chain(of_segments).max().unwrap_or_default();
-    let own = sound_manifest(&survey.target.index);
-    let is_saved = |segment: &&Arc<IndexSegment>| {
-        let range = segment.first_arrival_unix_nano..=segment.last_arrival_unix_nano;
-        let mut whole = survey.candidates.iter().filter(|it| it.block.meta.stage_nanos() == 0);
-        whole.any(|it| range.contains(&it.block.meta.created_unix_nano))
-    };
-    own.as_ref().is_none_or(|own| {
-        own.segments
-            .iter()
-            .all(|it| !it.counts_downsampled() || it.last_arrival_unix_nano <= newest)
-            && only_in(own, survey.source.manifest.as_ref()).iter().all(is_saved)
-    })
-}
-
-fn sound_manifest(index: &Index) -> Option<Manifest> {
-    let mut manifest = index.manifest.clone()?;
-    manifest.segments.retain(|segment| !index.corrupt.contains(&segment.id));
-    Some(manifest)
-}
-
-/// Returns the number of segments with exact counts that `index` has and the store lacks.
-fn gained_segments(context: &Context, survey: &Survey, index: &Index) -> u64 {
-    let (Some(manifest), own) = (sound_manifest(index), sound_manifest(&survey.target.index))
-    else {
-        return 0;
-    };
-    let longest = context.settings.longest_retention();
-    let stays = |segment: &&Arc<IndexSegment>| {
-        context.options.ignores_retention
-            || !has_outlived(segment.first_arrival_unix_nano, longest, context.now())
-    };
-    only_in(&manifest, own.as_ref()).into_iter().filter(stays).count() as u64
-}
-
-/// Returns the number of segments that lose the exact counts of only a patch with weights. Such a patch
-/// has the late spans of downsampled traces. This loss is too small to justify a rollback.
-fn segments_with_estimated_patches(before: &Index, after: &Index) -> u64 {
-    let weighted = after.blocks.values().filter(|it| it.in_rollup && it.meta.downsampled.is_some());
-    let weighted = Ranges::of(weighted.map(|block| block.serial));
-    let whole = before.segments().iter().filter(|it| !it.is_cut && !it.counts_downsampled());
-    let whole: BTreeSet<BlockId> = whole.map(|segment| segment.id).collect();
-    let cut = after.segments().iter().filter(|it| it.is_cut && whole.contains(&it.id));
-    cut.filter(|segment| segment.serials.meets(&weighted)).count() as u64
-}
-
-/// Adds the facts that do not depend on the kind of plan.
-fn complete(context: &Context, survey: &Survey, changes: &Changes, report: &mut Report) {
-    let erasures = &survey.erasures;
-    report.estimated_segments +=
-        segments_with_estimated_patches(&survey.target.index, &changes.index);
-    report.source_blocks = survey.candidates.len() as u64;
-    report.repaired_blocks = survey.repairs.keys().copied().collect();
-    report.kept_traces = survey.new_kept.len() as u64;
-    report.requests = (erasures.to_open.len() + erasures.receipts.len()) as u64;
-    report.undone = erasures.undone.iter().map(|deletion| deletion.id).collect();
-    report.cancelled.clone_from(&erasures.to_cancel);
-    report.problems.extend(survey.problems.iter().cloned());
-    report.problems.sort();
-    report.problems.dedup();
-
-    let settings = &context.settings;
-    let live = survey.target.live.values().map(|block| block.meta.data_bytes);
-    let replaced: u64 = changes.replaced.iter().map(|meta| meta.data_bytes).sum();
-    let bytes = (live.sum::<u64>() + report.bytes).saturating_sub(replaced);
-    if report.bytes > 0 && settings.max_bytes > 0 && bytes > settings.max_bytes {
-        report.warnings.push(format!(
-            "the tenant will have {bytes} bytes, and max_bytes is {}: retention will remove the oldest blocks again",
-            settings.max_bytes
-        ));
-    }
-    let losses = survey.grace.as_ref().map(|it| it.losses_of_running(settings)).unwrap_or_default();
-    if report.blocks > 0 && !losses.is_empty() {
-        report.warnings.push(format!(
-            "Skein last ran with settings that retain less than these ({}): if it still does, it will remove the blocks again",
-            losses.join(", ")
-        ));
-    }
-    let is_new = survey.target.directories.values().all(|it| !it.has_meta && !it.is_marked);
-    if report.blocks > 0 && context.backup.is_some() && is_new {
-        report.warnings.push(
-            "the store has no blocks of this tenant, and may not know the deletions and masks that are newer than the backup: repeat those".to_owned(),
-        );
-    }
-    // Even if no block comes back now: an interrupted run may have restored it. A receipt does not say
-    // whether its request had a query.
-    let open = erasures.to_repeat.iter().filter(|it| it.query.is_some()).map(|it| &it.id);
-    let requests: Vec<String> = erasures.newer.iter().chain(open).map(BlockId::to_string).collect();
-    if !requests.is_empty() {
-        report.warnings.push(format!(
-            "a deletion or mask by query does not cover traces that the store had already lost or dropped, and a restore may bring them back. Afterwards, repeat each of these requests that had a query: {}",
-            requests.join(", ")
-        ));
-    }
-}
-
-struct Planner<'a> {
+/// Makes one [`Draft`].
+pub(super) struct Planner<'a> {
     context: &'a Context,
     verdicts: &'a mut Verdicts,
     survey: &'a Survey,
@@ -318,7 +104,11 @@ enum Outcome {
 }
 
 impl<'a> Planner<'a> {
-    fn new(context: &'a Context, verdicts: &'a mut Verdicts, survey: &'a Survey) -> Self {
+    pub(super) fn new(
+        context: &'a Context,
+        verdicts: &'a mut Verdicts,
+        survey: &'a Survey,
+    ) -> Self {
         let is_current = |it: &&Candidate| it.is_live || survey.erasures.new_masks.is_empty();
         Self {
             context,
@@ -336,7 +126,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    async fn run(mut self, is_rollback: bool) -> Result<Draft> {
+    pub(super) async fn run(mut self, is_rollback: bool) -> Result<Draft> {
         let survey = self.survey;
         self.changes.is_rollback = is_rollback;
         if is_rollback {
