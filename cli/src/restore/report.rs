@@ -81,7 +81,7 @@ pub(super) fn text(tenant: &TenantId, report: &Report, is_done: bool) -> String 
     if report.estimated_segments > 0 {
         let segments = count(report.estimated_segments, "index segment");
         let text = format!(
-            "{segments} with downsampled spans will lose their rollups, since only some of their spans are restored. Metrics of the others become estimates"
+            "{segments} with downsampled spans will lose their rollups, since the restore changes only a part of what these count. Metrics of the spans that stay downsampled become estimates"
         );
         lines.push(("warning", text));
     }
