@@ -105,11 +105,13 @@ pub enum Script {
     ResendsToMaskedOversizedTrace,
     /// A corrupt segment hides rows whose copies have moved on to a later segment.
     CorruptSegmentBetweenCopies,
+    /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
+    FailingReplicas,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -146,6 +148,7 @@ impl Script {
         Self::DeletionUndoneBesideLateSpans,
         Self::ResendsToMaskedOversizedTrace,
         Self::CorruptSegmentBetweenCopies,
+        Self::FailingReplicas,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -420,6 +423,7 @@ impl Script {
             Self::DeletionUndoneBesideLateSpans => undo_deletion_beside_late_spans(world),
             Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
             Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
+            Self::FailingReplicas => fail_replicas(world),
             Self::ResendsToMaskedOversizedTrace => resend_to_masked_oversized_trace(world),
             Self::HiddenRowsPastAllRules => erase_hidden_rows(world),
             Self::LinkInUnlistedCallTable => erase_link_target(world, false),
@@ -626,6 +630,36 @@ fn corrupt_segment_between_copies(world: &mut Simulation) {
     corrupt_unrepaired(world, between.unwrap().id);
     let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], world.subject);
     world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+fn fail_replicas(world: &mut Simulation) {
+    use Step::*;
+    world.take(Send(Traffic::Errors));
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention, Index]);
+    let metas = |world: &Simulation| -> Vec<String> {
+        world.objects().into_keys().filter(|path| path.ends_with("/meta.json")).collect()
+    };
+    let write_patch = |world: &mut Simulation| {
+        world.bucket.state().failing_requests =
+            Some(|it| it.starts_with("PUT @catalog/replicas/") && !it.contains("manifest.json"));
+        world.send_late_to(&errors, false);
+        world.take(Flush);
+        let before = metas(world);
+        world.take(Index);
+        assert!(!world.manifest().unwrap().unpublished.is_empty());
+        assert_eq!(metas(world), before, "blocks were replaced before the replicas were written");
+        before
+    };
+    write_patch(world);
+    world.take(Corrupt(Target::LostManifest));
+    world.bucket.state().failing_requests = None;
+    take(world, &[Kill(Nanos(0)), Repair]);
+
+    let before = write_patch(world);
+    (0..30).for_each(|_| world.pass(MINUTE));
+    assert_ne!(metas(world), before, "indexing still waits for the replicas");
+    world.bucket.state().failing_requests = None;
 }
 
 fn archive_corrupt_segment(world: &mut Simulation) {

@@ -63,6 +63,8 @@ pub struct State {
     pub objects: Objects,
     /// The share of the requests that fail, half of the writes after they have taken effect.
     pub failure_percent: u64,
+    /// Selects requests that always fail.
+    pub failing_requests: Option<fn(&str) -> bool>,
     /// The process dies at this step of its writes. Each write has two: before and after its effect.
     pub kill_countdown: Option<u64>,
     /// The write at which the process has died.
@@ -91,6 +93,7 @@ impl Bucket {
         let state = State {
             objects: Objects::new(),
             failure_percent: 0,
+            failing_requests: None,
             kill_countdown: None,
             fatal_write: None,
             tripwire: None,
@@ -213,13 +216,18 @@ impl Store {
             record.push(format!("{} {request}", shown(now)));
         }
         let percent = if matches!(self.access, Access::Faulty) { state.failure_percent } else { 0 };
+        let always_fails = state.failing_requests.is_some_and(|fails| fails(request));
         let random = &mut state.random;
         let delays = [(); 2].map(|()| {
             let is_slow = percent > 0 && random.one_in(100);
             (1 + random.below(if is_slow { 4000 } else { 20 })) * MILLISECOND
         });
         let (fails, is_late) = (random.below(100) < percent, random.one_in(2));
-        Fate { delays, fails_before: fails && !is_late, fails_after: fails && is_late }
+        Fate {
+            delays,
+            fails_before: always_fails || fails && !is_late,
+            fails_after: fails && is_late,
+        }
     }
 
     /// Sends a request. `effect` gets the objects, and the time and tag for a new one.

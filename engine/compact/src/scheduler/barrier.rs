@@ -135,7 +135,8 @@ impl Barrier {
                 self.is_stuck = true;
                 return Ok(());
             }
-            let is_replicated = catalog.replicas.update(pass, &mut catalog.manifests, next).await;
+            let updated = catalog.replicas.update(pass, &mut catalog.manifests, next).await;
+            let is_replicated = updated.unwrap_or(false);
             self.ready = is_replicated.then_some(segment.id);
             self.is_stuck |= !is_replicated;
         }

@@ -22,6 +22,8 @@ use crate::{backoff::Retry, verify::verify_segment};
 
 /// The longest wait after a failure.
 const WAIT_MAX: Duration = Duration::from_secs(900);
+/// After this many failures in a row, indexing goes on without replicas.
+const BLOCKING_FAILURES_MAX: u32 = 32;
 
 /// What the scheduler remembers of the replicas of a tenant.
 #[derive(Debug, Default)]
@@ -47,19 +49,20 @@ impl Replicas {
 
     /// Brings the replicas up to date, also those that downsampling the segment `next` will need.
     /// Returns false if that must wait. It does not wait for a store that refuses replicas, since
-    /// the tenant would then grow without bound. Logs its errors.
+    /// the tenant would then grow without bound. Logs its errors, and returns those that are likely to
+    /// pass: no patch may be published after them.
     pub(super) async fn update(
         &mut self,
         pass: &Pass<'_>,
         manifests: &mut Manifests,
         next: Option<BlockId>,
-    ) -> bool {
+    ) -> Result<bool> {
         let now = pass.now();
         if manifests.needs_repair(pass) || manifests.first_reconciled_unix_nano.is_none() {
-            return false;
+            return Ok(false);
         }
         if self.retry.waits(now) {
-            return self.is_refused;
+            return Ok(self.is_refused);
         }
         let result = match pass.view().manifest.clone() {
             Some(manifest) => self.write(pass, manifests, &manifest, next).await,
@@ -71,15 +74,20 @@ impl Replicas {
         match result {
             Ok(is_complete) => {
                 self.retry = Retry::default();
-                is_complete
+                Ok(is_complete)
             }
             Err(error) => {
                 self.is_refused = error.kind() == ErrorKind::StoreDenied || is_disk_full(&error);
-                let failures = self.retry.fail(now, pass.settings.compaction_cycle / 2, WAIT_MAX);
+                let is_blocking = error.kind() == ErrorKind::Unavailable
+                    && !self.is_refused
+                    && self.retry.failures() < BLOCKING_FAILURES_MAX;
+                // The step that is blocked has its own backoff.
+                let most = if is_blocking { Duration::ZERO } else { WAIT_MAX };
+                let failures = self.retry.fail(now, pass.settings.compaction_cycle / 2, most);
                 if failures.is_power_of_two() {
                     tracing::warn!(tenant = %pass.id, failures, %error, "failed to write the replicas that protect the rollups of downsampled days; allow writes to @catalog/replicas/");
                 }
-                self.is_refused
+                if is_blocking { Err(error) } else { Ok(self.is_refused) }
             }
         }
     }

@@ -82,7 +82,7 @@ impl Tenant {
         let result = self.take_steps(&mut pass, markers.as_ref()).await;
         self.catalog.audit.end(&pass, &self.catalog.metas.losses).await;
         self.expiry.kept.follow_reconciliations(self.catalog.reconciliations);
-        self.catalog.replicas.update(&pass, &mut self.catalog.manifests, None).await;
+        _ = self.catalog.replicas.update(&pass, &mut self.catalog.manifests, None).await;
         let due = Planner { pass: &pass, tenant: self }.show();
         self.attempts.log_progress(&pass, due);
         self.catalog.remember_manifest(&pass);
@@ -140,8 +140,11 @@ impl Tenant {
             let own = trigger::own_unindexed(&pass.parts.catalog, pass.id);
             self.triggered = Some(own.into_iter().collect());
         }
-        self.catalog.replicas.update(pass, &mut self.catalog.manifests, None).await;
-        if let Some(manifest) = pass.view().manifest.clone() {
+        if let Err(error) =
+            self.catalog.replicas.update(pass, &mut self.catalog.manifests, None).await
+        {
+            indexing = indexing.and(Err(error));
+        } else if let Some(manifest) = pass.view().manifest.clone() {
             indexing = indexing.and(self.catalog.manifests.publish(pass, &manifest).await);
         }
         if let Some(markers) = markers {
