@@ -22,6 +22,7 @@
 //! | `survey` | reads both stores, and finds the corrupt blocks that can be repaired in place |
 //! | `coverage` | finds the spans of a block that other blocks have |
 //! | `planner` | decides which blocks are copied and replaced |
+//! | `completeness` | decides which segments get all their downsampled spans back |
 //! | `plan` | chooses between adding blocks and a rollback |
 //! | `manifest` | changes to a manifest |
 //! | `verdicts` | verifies blocks and index segments, each once |
@@ -32,6 +33,7 @@
 //! | `execution` | the order of the writes |
 
 mod backup;
+mod completeness;
 mod copying;
 mod coverage;
 mod downloads;

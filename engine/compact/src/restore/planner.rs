@@ -16,6 +16,7 @@ use skein_spans::BlockId;
 
 use super::{
     Context, Report, Side,
+    completeness::{RestoredRows, SegmentKey},
     coverage::{Comparison, Coverage, Origin},
     erasures::requests_in,
     inventory::{Block, Index},
@@ -81,8 +82,9 @@ pub(super) struct Planner<'a> {
     known: BTreeSet<BlockId>,
     /// The blocks of the source that have brought spans, each with the number of rows.
     restored: Vec<(Arc<BlockMeta>, u64)>,
-    /// The segments that these were downsampled out of, each with the number of rows that are back.
-    origins: BTreeMap<BlockId, (Arc<IndexSegment>, u64)>,
+    /// The segments that these were downsampled out of.
+    origins: BTreeMap<BlockId, Arc<IndexSegment>>,
+    restored_rows: RestoredRows,
     left_out: BTreeMap<BlockId, BTreeSet<u128>>,
     /// The blocks of the source whose spans the store has, each with the number of these.
     present: BTreeMap<BlockId, u64>,
@@ -121,6 +123,7 @@ impl<'a> Planner<'a> {
             known: BTreeSet::new(),
             restored: Vec::new(),
             origins: BTreeMap::new(),
+            restored_rows: RestoredRows::default(),
             left_out: BTreeMap::new(),
             present: BTreeMap::new(),
         }
@@ -516,10 +519,12 @@ impl<'a> Planner<'a> {
 
     /// Gives up the rollups that may count `rows` spans of a block that will be indexed anew.
     fn stop_counting(&mut self, meta: &BlockMeta, rows: u64) {
-        for origin in self.changes.index.origins_of(meta) {
+        let origins = self.changes.index.origins_of(meta);
+        let filled = origins.iter().filter(|it| meta.stage_nanos() <= it.stage_nanos);
+        self.restored_rows.add(filled.map(|it| SegmentKey::of(it)).collect(), rows);
+        for origin in origins {
             self.changes.index.stop_counting(origin.id);
-            let rows = if meta.stage_nanos() <= origin.stage_nanos { rows } else { 0 };
-            self.origins.entry(origin.id).or_insert((origin, 0)).1 += rows;
+            self.origins.entry(origin.id).or_insert(origin);
         }
     }
 
@@ -680,13 +685,11 @@ impl<'a> Planner<'a> {
 
     fn finish(&mut self, start: &[Arc<IndexSegment>]) {
         let (changes, report) = (&mut self.changes, &mut self.report);
-        let mut complete = BTreeSet::new();
-        for (origin, back) in self.origins.values() {
-            if *back >= changes.index.downsampled_spans.get(&origin.id).copied().unwrap_or_default()
-            {
-                changes.index.close_gaps(origin);
-                complete.insert(origin.id);
-            }
+        let spans = |id| changes.index.downsampled_spans.get(id).copied().unwrap_or_default();
+        let spans = self.origins.iter().map(|(id, origin)| (SegmentKey::of(origin), spans(id)));
+        let complete = self.restored_rows.complete(spans.collect());
+        for id in &complete {
+            changes.index.close_gaps(&self.origins[id]);
         }
         let is_given_up = |before: &&Arc<IndexSegment>| {
             before.counts_downsampled()
