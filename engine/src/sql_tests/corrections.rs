@@ -32,6 +32,13 @@ const CORRECTED: &[(&str, &str, &str)] = &[
     ("operators.rs", "2 * 3 ^ 2", "18.0"),
     ("operators.rs", "'ab' SIMILAR TO 'a%'", "true"),
     ("operators.rs", "(1 > ANY([2, NULL])) IS NULL", "true"),
+    ("array_has.rs", "count(*) FROM z WHERE NOT array_has([v, 7], 3)", "2"),
+    ("array_has.rs", "count(*) FROM z WHERE NOT list_contains([1, NULL], k)", "2"),
+    (
+        "corrections.rs",
+        "count(array_has([1, 2, 3, 4], v) AND array_has([5, 6, 7, 8], v)) FROM z",
+        "2",
+    ),
     ("calls.rs", "arg_max(k, w) FROM a", "3"),
     ("scalars.rs", "regexp_extract('a12', '[0-9]+')", "12"),
     ("percentiles.rs", "quantile_cont(k, [0.5, 1.0]) FROM a", "[2.0, 3.0]"),

@@ -53,6 +53,7 @@ FORMS = {
         isnan(<float>); «iszero(<small1>)¦<small1> = 0»; json_exists(<json>, '$.tags[1]'); start_time < now(); start_time < current_date;
         «hour(current_time) < 24¦true»; round((<small> / 7e0)::numeric, 1) <op> <n>; <small> <op> <quantifier> ([<small>, <n>]);
         (name, kind) = ('query', 'server'); array_has(<list>, <n>); array_has_any(<list>, [1, 200]); array_has_all(<list>, [<n>]);
+        array_has([<small>, <n>], <small>); list_contains([1, NULL, <n>], <small>); array_has([0, 1, 2, <n>], <small>);
         <list> @> [<n>]; [<n>] <@ <list>; «empty(<list1>)¦len(<list1>) = 0»; <small> <not> IN (<small>, <small>, 1, 2)""",
     "list": """«make_array¦list_value»(<small>, <n>); list_value(<n>, <small>); array_append(<list>, <small>); array_prepend(<small>, <list>);
         array_concat(<list>, <list>); (<list> || <list>); array_slice(<list>, <n>, 3); (<list>)[1:<n>]; array_reverse(<list>);

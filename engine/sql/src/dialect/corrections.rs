@@ -28,7 +28,7 @@ use datafusion::{
     optimizer::AnalyzerRule,
 };
 
-use super::overflow;
+use super::{array_has, overflow};
 use crate::columns::UTC;
 
 const SECOND_NANOS: i64 = 1_000_000_000;
@@ -190,11 +190,13 @@ fn correct(expr: &mut Expr, schema: &DFSchema) -> Result<bool> {
             wrap(expr, |test| try_cast(test, DataType::Boolean));
         }
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-            let (Expr::InList(one), Expr::InList(other)) = (&**left, &**right) else {
+            let Some(((one, one_negated), (other, other_negated))) =
+                as_in_list(left).zip(as_in_list(right))
+            else {
                 return Ok(false);
             };
-            let is_union = [one.negated, other.negated] == [*op == Operator::And; 2];
-            if is_union || one.expr != other.expr || !one.expr.nullable(schema).unwrap_or(true) {
+            let is_union = [one_negated, other_negated] == [*op == Operator::And; 2];
+            if is_union || one != other || !one.nullable(schema).unwrap_or(true) {
                 return Ok(false);
             }
             wrap(right, |test| try_cast(test, DataType::Boolean));
@@ -245,6 +247,19 @@ fn correct_pattern(pattern: &mut Expr) -> bool {
             true
         }
         _ => false,
+    }
+}
+
+/// If the optimiser can turn `test` into an `IN` list, returns its operand and whether it is negated.
+fn as_in_list(test: &Expr) -> Option<(&Expr, bool)> {
+    match test {
+        Expr::InList(test) => Some((&test.expr, test.negated)),
+        Expr::Not(test) => as_in_list(test).map(|(operand, negated)| (operand, !negated)),
+        Expr::ScalarFunction(call) if call.name() == array_has::NAME => match &call.args[..] {
+            [list, operand] if !list.any_column_refs() => Some((operand, false)),
+            _ => None,
+        },
+        _ => None,
     }
 }
 

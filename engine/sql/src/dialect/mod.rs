@@ -15,6 +15,7 @@
 //! | `tuples` | comparisons of rows, and `IN` with a subquery of several columns |
 //! | `operators` | `^`, `//`, `SIMILAR TO` and type names |
 //! | `calls` | functions that are translated to others |
+//! | `array_has` | membership in a list that has nulls |
 //! | `percentiles` | `percentile_cont()` of a list of fractions |
 //! | `durations` | durations multiplied or divided by numbers, or added to dates |
 //! | `json` | JSON operators and paths |
@@ -28,6 +29,7 @@
 //! Operator precedence is in `planning::parsing`.
 
 mod accepted;
+mod array_has;
 mod calls;
 mod checked_sum;
 mod clauses;
@@ -125,6 +127,7 @@ pub(crate) fn with_functions(mut builder: SessionStateBuilder) -> SessionStateBu
     let scalars = builder.scalar_functions().get_or_insert_default();
     scalars.retain(|function| function.name() != series::NAME);
     scalars.extend(SCALARS.iter().cloned());
+    array_has::replace_in(scalars);
     checked_sum::replace_in(builder.aggregate_functions().get_or_insert_default());
     let planners = builder.expr_planners().get_or_insert_default();
     planners.push(Arc::new(durations::ScaledDurations));
