@@ -107,11 +107,13 @@ pub enum Script {
     CorruptSegmentBetweenCopies,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
+    /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
+    ReplacedPatchBeforeCancellation,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -149,6 +151,7 @@ impl Script {
         Self::ResendsToMaskedOversizedTrace,
         Self::CorruptSegmentBetweenCopies,
         Self::FailingReplicas,
+        Self::ReplacedPatchBeforeCancellation,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -424,6 +427,7 @@ impl Script {
             Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
             Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
             Self::FailingReplicas => fail_replicas(world),
+            Self::ReplacedPatchBeforeCancellation => cancel_after_replaced_patch(world),
             Self::ResendsToMaskedOversizedTrace => resend_to_masked_oversized_trace(world),
             Self::HiddenRowsPastAllRules => erase_hidden_rows(world),
             Self::LinkInUnlistedCallTable => erase_link_target(world, false),
@@ -630,6 +634,23 @@ fn corrupt_segment_between_copies(world: &mut Simulation) {
     corrupt_unrepaired(world, between.unwrap().id);
     let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], world.subject);
     world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+fn cancel_after_replaced_patch(world: &mut Simulation) {
+    use Step::*;
+    world.send(Traffic::Errors);
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    send_new_user(world);
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    take(world, &[Index, erase, Pass(Nanos(MINUTE)), Index]);
+    for _ in 0..2 {
+        world.send_late_to(&errors[..1], false);
+        world.take(Index);
+    }
+    take(world, &[Cancel, Pass(Nanos(HOUR)), Index]);
+    assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
+    assert!(world.manifest().unwrap().counts_downsampled());
 }
 
 fn fail_replicas(world: &mut Simulation) {
