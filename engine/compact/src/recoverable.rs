@@ -15,6 +15,7 @@ use skein_catalog::{
     cancellation::{Decision, read_decision},
     deletions::{Action, Deletion, read_open},
     lookback::holders_of_hashes,
+    meta::{DATA_NAME, exists},
     poll::Poller,
     ranges::Ranges,
     segment::trace_hash,
@@ -38,8 +39,8 @@ pub struct Recoverable {
 impl Recoverable {
     /// Returns the traces that a new request with `action` must cover, given the `open` requests. Spans
     /// in head blocks are not found. Cost: one read, and two per open request; if anything can come
-    /// back, a reconciliation and the indexes of the marked blocks. Errors: those of the store; `NotFound`
-    /// if a block is deleted meanwhile.
+    /// back, a reconciliation, and up to three requests per marked block. Errors: those of the store;
+    /// `NotFound` if a block is deleted meanwhile.
     pub fn find<'a>(
         store: &'a Arc<dyn ObjectStore>,
         tenant: &'a TenantId,
@@ -70,7 +71,8 @@ impl Recoverable {
                 keeps_files
                     || requests.iter().any(|it| it.receipt.replaced_blocks.contains(&block.id))
             };
-            blocks.extend(marked.chain(view.blocklist.superseded()).filter(may_return).cloned());
+            let obsolete = marked.chain(view.blocklist.superseded()).filter(may_return).collect();
+            blocks.extend(with_data(&**store, obsolete).await?);
             blocks.retain(|block| block.parts.is_empty());
             blocks.sort_by_key(|block| block.id);
             blocks.dedup_by_key(|block| block.id);
@@ -98,6 +100,24 @@ fn traces_of<'a>(requests: impl IntoIterator<Item = &'a Deletion>) -> Vec<u128> 
     let mut traces: Vec<u128> = requests.into_iter().flat_map(|it| &it.traces).copied().collect();
     traces.sort_unstable();
     traces
+}
+
+/// Omits the blocks that are partly deleted, because nothing restores them. Their metas can stay for a
+/// whole grace period.
+async fn with_data(
+    store: &dyn ObjectStore,
+    blocks: Vec<&Arc<BlockMeta>>,
+) -> Result<Vec<Arc<BlockMeta>>> {
+    let mut reads = Vec::new();
+    for block in blocks {
+        let read = async move {
+            let has_data = exists(store, &block.object_path(DATA_NAME)).await?;
+            Ok::<_, Error>(has_data.then(|| block.clone()))
+        };
+        reads.push(read.boxed());
+    }
+    let found: Vec<_> = stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
 }
 
 /// Returns the requests that are not final, with their current receipts.

@@ -109,11 +109,15 @@ pub enum Script {
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
     ReplacedPatchBeforeCancellation,
+    /// Like `ReplacedPatchBeforeCancellation`, but the request is a mask.
+    ReplacedPatchBeforeCancelledMask,
+    /// A grace period begins when an expired block is partly deleted. Then a user is erased by query.
+    PartlyDeletedBlockInGracePeriod,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 40] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -152,6 +156,8 @@ impl Script {
         Self::CorruptSegmentBetweenCopies,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
+        Self::ReplacedPatchBeforeCancelledMask,
+        Self::PartlyDeletedBlockInGracePeriod,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -427,7 +433,9 @@ impl Script {
             Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
             Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
             Self::FailingReplicas => fail_replicas(world),
-            Self::ReplacedPatchBeforeCancellation => cancel_after_replaced_patch(world),
+            Self::ReplacedPatchBeforeCancellation => cancel_after_replaced_patch(world, false),
+            Self::ReplacedPatchBeforeCancelledMask => cancel_after_replaced_patch(world, true),
+            Self::PartlyDeletedBlockInGracePeriod => erase_beside_partly_deleted_block(world),
             Self::ResendsToMaskedOversizedTrace => resend_to_masked_oversized_trace(world),
             Self::HiddenRowsPastAllRules => erase_hidden_rows(world),
             Self::LinkInUnlistedCallTable => erase_link_target(world, false),
@@ -636,13 +644,13 @@ fn corrupt_segment_between_copies(world: &mut Simulation) {
     world.with_check(async |check| check.all(&questions).await).unwrap();
 }
 
-fn cancel_after_replaced_patch(world: &mut Simulation) {
+fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
     use Step::*;
     world.send(Traffic::Errors);
     let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
     take(world, &[Send(Traffic::NoErrors), PassRetention]);
     send_new_user(world);
-    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    let erase = Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true });
     take(world, &[Index, erase, Pass(Nanos(MINUTE)), Index]);
     for _ in 0..2 {
         world.send_late_to(&errors[..1], false);
@@ -651,6 +659,23 @@ fn cancel_after_replaced_patch(world: &mut Simulation) {
     take(world, &[Cancel, Pass(Nanos(HOUR)), Index]);
     assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
     assert!(world.manifest().unwrap().counts_downsampled());
+}
+
+fn erase_beside_partly_deleted_block(world: &mut Simulation) {
+    use Step::*;
+    world.bucket.state().failing_requests =
+        Some(|it| it.starts_with("DELETE ") && it.ends_with("/meta.compacted.json"));
+    take(world, &[Send(Traffic::NoErrors), Index, PassRetention, Pass(Nanos(DAY))]);
+    send_new_user(world);
+    let short = Policy { retention: HOUR, errors: None, ..KEEPING_ERRORS };
+    take(world, &[Index, Mistake(short), Pass(Nanos(3 * HOUR))]);
+    let objects = world.objects();
+    let mut marked = objects.keys().filter_map(|it| it.strip_suffix("meta.compacted.json"));
+    assert!(marked.any(|block| !objects.contains_key(&format!("{block}data.parquet"))));
+    world.take(Erase(Erasure { is_mask: false, is_by_query: true, is_of_subject: true }));
+    world.bucket.state().failing_requests = None;
+    take(world, &[UndoMistake, Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
+    assert_eq!(world.tenant().erased.len(), 1);
 }
 
 fn fail_replicas(world: &mut Simulation) {
