@@ -447,6 +447,51 @@ async fn a_huge_trace_is_listed_until_it_is_quiet_and_fits_a_patch() {
 }
 
 #[tokio::test]
+async fn an_oversized_trace_that_fits_a_patch_days_later_keeps_its_arrival() {
+    let mut world = Jobs::new().await;
+    (world.limits.split_spans, world.limits.patch_spans) = (5, 7);
+    for ids in [1..5, 5..9] {
+        world.add(&ids.map(|id| (7, id, START)).collect::<Vec<Sent>>()).await;
+    }
+    world.pass_hours(48);
+    world.run_indexing(&[]).await;
+
+    world.limits.patch_spans = 12;
+    world.pass_hours(1);
+    assert_patch_keeps_arrival(world).await;
+}
+
+#[tokio::test]
+async fn a_downsampled_split_trace_keeps_its_arrival_in_a_rebuilt_catalog() {
+    let mut world = Jobs::new().await;
+    world.limits.lookback_bytes = 0;
+    for id in 1..3 {
+        let mut meta = world.block(&[(7, id, START + id * 10 * HOUR_NANOS)]).await;
+        meta.downsampled.get_or_insert_default().stage_nanos = 24 * HOUR_NANOS;
+        write_meta(&*world.store, &meta).await.unwrap();
+        world.run_indexing(&[meta.id]).await;
+    }
+    world.merge_segments(0..2).await;
+    assert!(world.listed().is_empty());
+    world.pass_hours(48);
+    assert_patch_keeps_arrival(world).await;
+}
+
+/// Asserts that trace 7, which arrived at the start, is patched only by a job without new blocks.
+async fn assert_patch_keeps_arrival(mut world: Jobs) {
+    world.add(&[(8, 1, world.now())]).await;
+    assert!(world.visible().await.iter().all(|it| !it.block.is_patch));
+    assert_eq!((world.split().await, world.listed()), (vec![7], vec![7]));
+    assert!(has_work_without_blocks(&world.manifest, world.now()));
+
+    world.run_indexing(&[]).await;
+    world.assert_whole().await;
+    let patch = world.visible().await.into_iter().find(|it| it.block.is_patch).unwrap();
+    assert_eq!(patch.block.meta.created_unix_nano, START);
+    assert!(!has_work_without_blocks(&world.manifest, world.now()));
+}
+
+#[tokio::test]
 async fn parts_beyond_reach_become_one_trace_after_a_merge_and_an_indexing() {
     for merged in [1..2, 0..2] {
         let mut world = Jobs::new().await;

@@ -8,14 +8,19 @@ use skein_catalog::{
 };
 
 use super::{Confirmed, Found};
-use crate::jobs::indexing::{
-    IndexJob,
-    holders::{Holders, Piece},
-    large::DuplicateFinder,
+use crate::jobs::{
+    HOUR_NANOS,
+    indexing::{
+        IndexJob,
+        holders::{Holders, Piece},
+        large::DuplicateFinder,
+    },
 };
 
 /// The most ranges in the times of a listed trace.
 const LISTED_TIMES_MAX: usize = 4;
+/// A listed trace is not patched with new blocks that arrived more than this after its last piece.
+const EXTENSION_NANOS_MAX: u64 = 3 * HOUR_NANOS;
 
 pub(super) struct Deciding<'a> {
     pub(super) indexing: &'a IndexJob<'a>,
@@ -46,6 +51,11 @@ impl Deciding<'_> {
                 found.listed.push(postponed());
             } else if doubt.is_some() || (own.len() > 1 && !self.fits(&own)) {
                 self.list(postponed(), own, doubt, found).await?;
+            } else if own.len() > 1 && self.extends_retention(&own) {
+                // It stays due, so a job without new blocks follows.
+                let mut trace = trace.clone();
+                self.extend(&mut trace, &own, None);
+                found.listed.push(trace);
             } else if own.len() > 1 {
                 found.traces.push(own);
             }
@@ -56,19 +66,28 @@ impl Deciding<'_> {
             if own.len() < 2 && doubt.is_none() {
                 continue;
             }
+            let mut trace = SplitTrace {
+                id,
+                times: Ranges::default(),
+                arrived_unix_nano: 0,
+                distinct_spans: None,
+                large_bytes: None,
+                is_deduplicated: false,
+            };
             let must_list = doubt.is_some() || self.is_oversized(&own);
             if must_list && found.listed.len() < LISTED_MAX
                 || found.listed.len() < LISTED_MAX / 2 && self.is_growing(&own)
             {
-                let trace = SplitTrace {
-                    id,
-                    times: Ranges::default(),
-                    arrived_unix_nano: 0,
-                    distinct_spans: None,
-                    large_bytes: None,
-                    is_deduplicated: false,
-                };
                 self.list(trace, own, doubt, found).await?;
+                continue;
+            }
+            // A rebuilt catalog has lost the list, and finds such a trace only with the first full blocks.
+            if found.listed.len() < LISTED_MAX / 2
+                && own.iter().all(|it| self.holders[it.holder].meta.stage_nanos() > 0)
+                && self.extends_retention(&own)
+            {
+                self.extend(&mut trace, &own, None);
+                found.listed.push(trace);
                 continue;
             }
             let can_patch = own.len() > 1 && self.fits(&own);
@@ -86,6 +105,27 @@ impl Deciding<'_> {
     fn fits(&self, pieces: &[Piece]) -> bool {
         let ((spans, bytes), limits) = (self.holders.size_of(pieces), &self.indexing.limits);
         spans <= limits.patch_spans && bytes <= limits.patch_bytes()
+    }
+
+    /// Returns true if a patch would extend the retention of `pieces`, because it gets the arrival of
+    /// the new blocks. The rest of an oversized trace may fit only when its first pieces have expired.
+    fn extends_retention(&self, pieces: &[Piece]) -> bool {
+        let arrival = self.holders.last_arrival_unix_nano().unwrap_or(0);
+        let cutoff = arrival.saturating_sub(EXTENSION_NANOS_MAX);
+        pieces.iter().all(|it| self.holders[it.holder].meta.created_unix_nano < cutoff)
+    }
+
+    /// Adds the times and arrivals of `pieces` to `trace`, and the times in `doubt`.
+    fn extend(&self, trace: &mut SplitTrace, pieces: &[Piece], doubt: Option<&Ranges>) {
+        let mut times = trace.times.ranges().to_vec();
+        for piece in pieces {
+            times.push(piece.seconds.clone());
+            times.extend(piece.may_lack_starts.then_some(0..1));
+            let arrived = self.holders[piece.holder].meta.created_unix_nano;
+            trace.arrived_unix_nano = trace.arrived_unix_nano.max(arrived);
+        }
+        times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
+        trace.times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
     }
 
     fn is_oversized(&self, pieces: &[Piece]) -> bool {
@@ -109,15 +149,7 @@ impl Deciding<'_> {
         doubt: Option<&Ranges>,
         found: &mut Found,
     ) -> Result<()> {
-        let mut times = trace.times.ranges().to_vec();
-        for piece in &pieces {
-            times.push(piece.seconds.clone());
-            times.extend(piece.may_lack_starts.then_some(0..1));
-            let arrived = self.holders[piece.holder].meta.created_unix_nano;
-            trace.arrived_unix_nano = trace.arrived_unix_nano.max(arrived);
-        }
-        times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
-        trace.times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
+        self.extend(&mut trace, &pieces, doubt);
         trace.is_deduplicated &= pieces.is_empty() && doubt.is_none();
         let is_oversized = trace.distinct_spans.is_some() || self.is_oversized(&pieces);
         let is_checked = trace.distinct_spans.is_some()
