@@ -14,6 +14,7 @@
 //! | `false_keys`, `false_constants` | columns that DataFusion wrongly takes for unique or constant |
 //! | `tuples` | comparisons of rows, and `IN` with a subquery of several columns |
 //! | `operators` | `^`, `//`, `SIMILAR TO` and type names |
+//! | `negation` | unary minus of ranks and lengths |
 //! | `calls` | functions that are translated to others |
 //! | `array_has` | membership in a list that has nulls |
 //! | `percentiles` | `percentile_cont()` of a list of fractions |
@@ -39,6 +40,7 @@ mod false_constants;
 mod false_keys;
 mod json;
 mod lateral;
+mod negation;
 mod operators;
 mod overflow;
 mod percentiles;
@@ -133,5 +135,6 @@ pub(crate) fn with_functions(mut builder: SessionStateBuilder) -> SessionStateBu
     planners.push(Arc::new(durations::ScaledDurations));
     planners.push(Arc::new(durations::ShiftedDates));
     planners.push(Arc::new(overflow::SignedDifferences));
+    planners.push(Arc::new(negation::SignedOperands));
     builder.with_type_planner(Arc::new(time_zones::Instants))
 }

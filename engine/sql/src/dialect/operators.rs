@@ -7,7 +7,10 @@ use datafusion::{
     },
 };
 
-use super::template::{Templates, name_of, string, string_of, take};
+use super::{
+    negation,
+    template::{Templates, string, string_of, take},
+};
 
 /// Translates the outermost operator of `expr`. Errors: `Plan`.
 pub(super) fn translate(expr: &mut Expr, templates: &mut Templates) -> Result<()> {
@@ -18,11 +21,7 @@ pub(super) fn translate(expr: &mut Expr, templates: &mut Templates) -> Result<()
         Expr::BinaryOp { op, .. } if *op == BinaryOperator::DuckIntegerDivide => {
             *op = BinaryOperator::Divide;
         }
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand } => {
-            if let Some(kind) = signed_type(operand) {
-                **operand = templates.fill(&format!("CAST($1 AS {kind})"), vec![take(operand)])?;
-            }
-        }
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand } => negation::mark(operand),
         Expr::SimilarTo { negated, expr: text, pattern, escape_char } => {
             if escape_char.is_some() {
                 return plan_err!("SIMILAR TO does not support ESCAPE: escape with a backslash");
@@ -82,21 +81,6 @@ fn translate_quantifier(expr: &mut Expr, templates: &mut Templates) -> Result<()
         }
     }
     Ok(())
-}
-
-/// Returns the type for a call whose result DataFusion cannot negate, because it is unsigned or may
-/// be a dictionary.
-fn signed_type(expr: &Expr) -> Option<&'static str> {
-    match expr {
-        Expr::Nested(inner) => signed_type(inner),
-        Expr::Function(call) => match name_of(call).as_str() {
-            "ascii" | "bit_length" | "char_length" | "character_length" | "len" | "length"
-            | "octet_length" | "strlen" => Some("INT"),
-            "array_length" | "cardinality" | "dense_rank" | "rank" | "row_number" => Some("BIGINT"),
-            _ => None,
-        },
-        _ => None,
-    }
 }
 
 fn translate_type(kind: &mut DataType) {
