@@ -66,12 +66,17 @@ fn with_large_trace(settings: Value) -> Server {
 
 /// Asks for the large trace on each interface. Calls `begun` with the name and the unread answer.
 fn large_answers(server: &Server, mut begun: impl FnMut(&str, Response)) {
-    let ((http1, http2), to) = (clients(None), server.client().addresses.http);
-    begun("trace", paused(server, &http1, "/api/traces/1", &[]));
+    // The receive buffer of a reused connection can grow until it holds a whole answer.
+    let http1 = || clients(None).0;
+    let (http2, to) = (clients(None).1, server.client().addresses.http);
+    begun("trace", paused(server, &http1(), "/api/traces/1", &[]));
     begun("trace over HTTP/2", paused(server, &http2, "/api/v2/traces/1", &[]));
-    begun("search", paused(server, &http1, "/api/search", &[("q", LARGE_SEARCH), ("spss", "100")]));
+    begun(
+        "search",
+        paused(server, &http1(), "/api/search", &[("q", LARGE_SEARCH), ("spss", "100")]),
+    );
     let series = [("q", "{ } | rate() by (span.text)"), ("since", "15m"), ("exemplars", "1")];
-    begun("series", paused(server, &http1, "/api/metrics/query_range", &series));
+    begun("series", paused(server, &http1(), "/api/metrics/query_range", &series));
     let search =
         SearchRequest { query: LARGE_SEARCH.into(), spans_per_span_set: 100, ..Default::default() };
     begun(
@@ -84,7 +89,8 @@ fn large_answers(server: &Server, mut begun: impl FnMut(&str, Response)) {
     let tool =
         json!({ "name": "get-trace", "arguments": { "trace_id": "1", "max_characters": 0 } });
     let tool = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": tool });
-    let mcp = http1.post(format!("http://{to}/api/mcp")).header("Content-Type", "application/json");
+    let mcp =
+        http1().post(format!("http://{to}/api/mcp")).header("Content-Type", "application/json");
     begun("MCP", begin(mcp.body(tool.to_string()), "loud"));
 }
 
