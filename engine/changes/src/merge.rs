@@ -87,12 +87,13 @@ impl Fault {
     fn lead_with_backlog(&mut self) {
         let main = &self.finding;
         let is_back = matches!(main.detail, Detail::Silence { .. }) && main.period.end.is_some();
-        let backlog = self.symptoms.iter_mut().find(|it| {
-            (is_back || (it.period.end.is_none() && outlasts(it, main)))
-                && matches!(it.detail, Detail::Waiting)
-                && it.origin.service == main.origin.service
+        let own = self.symptoms.iter_mut().filter(|it| it.origin.service == main.origin.service);
+        let backlogs = own.filter(|it| match it.detail {
+            Detail::Waiting => is_back || (it.period.end.is_none() && outlasts(it, main)),
+            Detail::Unconsumed => is_back && it.period.end.is_none(),
+            _ => false,
         });
-        if let Some(backlog) = backlog {
+        if let Some(backlog) = backlogs.min_by_key(|it| matches!(it.detail, Detail::Unconsumed)) {
             std::mem::swap(&mut self.finding, backlog);
         }
     }

@@ -200,7 +200,7 @@ pub(crate) fn all(visits: &Visits<'_>, sample: &Sample) -> Result<Vec<Finding>> 
         findings.extend(latency::find(visits, sample, &series));
         findings.extend(waiting::find(visits, sample, &series));
     }
-    findings.extend(unconsumed::find(visits, sample));
+    findings.extend(unconsumed::find(visits, sample, &findings));
     findings.extend(calls::find(visits, sample));
     findings.extend(traffic::find(visits, sample));
     Ok(findings)

@@ -21,10 +21,15 @@ use crate::{
 /// A producer's span and its consumer's.
 type Message = (usize, Option<usize>);
 
-pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
+/// `earlier` must have the findings about waiting messages.
+pub(super) fn find(visits: &Visits<'_>, sample: &Sample, earlier: &[Finding]) -> Vec<Finding> {
+    let lagging: BTreeSet<&str> = (earlier.iter())
+        .filter(|it| matches!(it.detail, Detail::Waiting) && it.period.end.is_none())
+        .map(|it| it.origin.service.as_str())
+        .collect();
     let queues = queues(visits, sample);
     let peers = queues.len();
-    queues.into_iter().flat_map(|messages| in_queue(visits, sample, messages, peers)).collect()
+    queues.into_iter().flat_map(|it| in_queue(visits, sample, it, peers, &lagging)).collect()
 }
 
 /// Returns the producer spans of the messages that still wait behind the hits of a finding.
@@ -98,20 +103,42 @@ fn queues(visits: &Visits<'_>, sample: &Sample) -> Vec<Vec<Message>> {
     all
 }
 
+/// Returns the seconds within which nearly all messages are processed.
+///
+/// A consumer that has just returned has processed too few messages for a finding about their wait. Until
+/// it `is_lagging`, they are left out: the rest of its backlog would not be due, and the fault would vanish.
+fn usual_delay(visits: &Visits<'_>, messages: &[Message], is_lagging: bool) -> f64 {
+    let nodes = &visits.forest.nodes;
+    let mut processed: Vec<(usize, usize)> =
+        messages.iter().filter_map(|it| Some((it.0, it.1?))).collect();
+    let last_sent = processed.last().map_or(0.0, |it| nodes[it.0].start());
+    let is_resumed = |it: &(usize, usize)| nodes[it.1].start() > last_sent + SECONDS_MIN;
+    let resumed = processed.iter().filter(|it| is_resumed(it)).count();
+    let waiting = messages.iter().rev().take_while(|it| it.1.is_none()).count();
+    // Long waits are usual for a consumer that works in batches.
+    if !is_lagging && resumed < waiting.min(processed.len() - resumed) {
+        processed.retain(|it| !is_resumed(it));
+    }
+    let delay = |(producer, consumer): (usize, usize)| {
+        nodes[consumer].start() + nodes[consumer].seconds() - nodes[producer].start()
+    };
+    quantile(processed.into_iter().map(delay), 0.99)
+}
+
+/// `lagging` are the services with an ongoing finding about waiting messages.
 fn in_queue(
     visits: &Visits<'_>,
     sample: &Sample,
     mut messages: Vec<Message>,
     peers: usize,
+    lagging: &BTreeSet<&str>,
 ) -> Vec<Finding> {
     let (forest, nodes) = (visits.forest, &visits.forest.nodes);
     let consumers = messages.iter().filter_map(|it| Some((nodes[it.1?].operation, 1.0)));
     let Some((operation, part)) = heaviest(consumers) else { return Vec::new() };
     // The latest messages may still be in the queue, or their consumer's span in an exporter.
-    let delays = messages.iter().filter_map(|&(producer, consumer)| {
-        consumer.map(|it| nodes[it].start() + nodes[it].seconds() - nodes[producer].start())
-    });
-    let due = visits.complete_until - 2.0 * quantile(delays, 0.99);
+    let delay = usual_delay(visits, &messages, lagging.contains(forest.operations[operation].0));
+    let due = visits.complete_until - 2.0 * delay;
     // After a purge of the backlog, the messages that show the recovery are not due for a long time.
     let processed = (messages.iter().rev())
         .skip_while(|it| nodes[it.0].start() > visits.complete_until)

@@ -43,6 +43,58 @@ fn an_outage_of_a_consumer_keeps_its_start_and_impact_once_its_backlog_is_proces
 }
 
 #[test]
+fn an_outage_of_a_consumer_goes_on_while_its_backlog_is_processed() {
+    let mut unnoticed = Vec::new();
+    for (every, polls) in [(1_u64, true), (5, true), (5, false), (15, true)] {
+        // A rule analyses a window that has ended some time ago, so the consumer may be back after it.
+        for (back, now) in [(800_u64, 900_u64), (897, 900), (880, 930), (927, 930)] {
+            for processed in
+                [1, 2, 3, 4, 6, 9, 14, 25, 50].into_iter().filter(|it| it * every < 280)
+            {
+                let changes = analyse(|second| {
+                    let wait = match second.checked_sub(600).map(|it| it / every) {
+                        None => Some(5),
+                        Some(place) if place >= processed => None,
+                        Some(place) => {
+                            let start = back * 1000 + (now - back) * 1000 * place / processed;
+                            Some(start - second * 1000)
+                        }
+                    };
+                    if polls && second % 10 == 1 {
+                        vec![Stored { service: "mailer", ..span(1, "GET /status", 0..9, None) }]
+                    } else if second.is_multiple_of(every) {
+                        message(wait.map(|it| ("mailer", it)).as_slice())
+                    } else {
+                        vec![span(1, "GET /", 0..20, None)]
+                    }
+                });
+                let ongoing = changes.incidents.iter().filter(|it| it.end.is_none());
+                if !ongoing.map(|it| it.origin.service.as_str()).eq(["mailer"]) {
+                    println!("{}", explain(&changes));
+                    unnoticed.push((every, polls, back, processed));
+                }
+            }
+        }
+    }
+    assert_eq!(unnoticed, []);
+}
+
+#[test]
+fn messages_that_wait_for_their_batch_or_delay_are_not_unprocessed() {
+    // A single batch that is followed by a much longer silence looks like a stopped consumer.
+    for period in [20_u64, 60, 300, 450, 600] {
+        for phase in (0..period).step_by(period as usize / 7).map(Some).chain([None]) {
+            let changes = analyse(|second| {
+                let wait = period - phase.map_or(0, |it| (second + it) % period);
+                message((second + wait < 900).then_some(("mailer", wait * 1000)).as_slice())
+            });
+            let text = explain(&changes);
+            assert!(!text.contains("not processed"), "{period}, {phase:?}: {text}");
+        }
+    }
+}
+
+#[test]
 fn a_stuck_partition_keeps_its_incident_once_it_has_caught_up() {
     for recorded_by in [Kind::Producer, Kind::Consumer] {
         let changes = analyse(|second| {
