@@ -94,9 +94,11 @@ pub struct Reconciliation {
     pub marked: Vec<Arc<BlockMeta>>,
     /// The segments that cannot name their blocks, because they are missing or corrupt.
     pub unread: Vec<Arc<IndexSegment>>,
-    /// The blocks with data that no readable segment names, and that may have the spans of `unread` or of
-    /// a lost manifest.
+    /// The blocks that no readable segment names, and that may account for the spans of `unread` or of a
+    /// lost manifest. Each has its data, or is in `without_data`.
     pub unclaimed: Vec<Arc<BlockMeta>>,
+    /// The first of the live blocks that no readable segment names, and that are listed without their data.
+    pub without_data: Vec<Arc<BlockMeta>>,
     /// See [`TenantBlocks::withheld`](crate::TenantBlocks::withheld).
     pub withheld: Vec<WithheldBlock>,
     /// The indexed blocks that have lost `meta.json`, but not their data. Queries still read them.

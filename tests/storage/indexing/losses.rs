@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use object_store::{ObjectStoreExt, path::Path};
 use skein_catalog::{meta::DATA_NAME, witness::Witness};
 use skein_compact::{TenantCompaction, scheduler::witnessed_loss};
 use tempfile::TempDir;
@@ -116,6 +117,47 @@ fn an_unindexed_block_that_is_no_newer_than_the_index_is_missed() {
             let process = if restarts { world.start() } else { process };
             process.cycle().await;
             assert_eq!(process.metric(LOST), 5., "{restarts}");
+        }
+    });
+}
+
+#[test]
+fn data_that_is_lost_with_its_index_counts_once_until_it_is_back() {
+    wait(async {
+        for (loses_manifest, loses_folder) in
+            [(false, false), (false, true), (true, false), (true, true)]
+        {
+            let own = TenantCompaction { compaction_disabled: true, ..Default::default() };
+            let mut world = Compactors::new(own);
+            let _disk = new_disk(&mut world);
+            let first = world.write(&[spans(1..=10, 1)]).await;
+            let second = world.write(&[spans(11..=15, 1)]).await;
+            let process = world.start();
+            process.run_indexing().await;
+            process.pass(2 * HOUR).await;
+
+            let mut lost = world.objects(&format!("{}/{DATA_NAME}", first.id)).await;
+            if loses_folder {
+                lost.extend(world.objects(&second.id.to_string()).await);
+            }
+            let index = if loses_manifest { "@catalog/" } else { "@catalog/periods/" };
+            for part in lost.keys().map(String::as_str).chain([index, "@catalog/replicas/"]) {
+                remove(&world, part).await;
+            }
+            let (process, case) = (world.start(), (loses_manifest, loses_folder));
+            process.pass(2 * MINUTE).await;
+            assert_eq!(process.metric(LOST), if loses_folder { 15. } else { 10. }, "{case:?}");
+
+            for (path, bytes) in lost {
+                world.store.put(&Path::parse(path).unwrap(), bytes.into()).await.unwrap();
+            }
+            let process = world.start();
+            process.run_indexing().await;
+            assert_eq!(
+                (world.search("{ }").await.len(), process.metric(LOST)),
+                (15, 0.),
+                "{case:?}"
+            );
         }
     });
 }

@@ -31,8 +31,9 @@ use crate::{
 
 type Folders = BTreeMap<BlockId, Folder>;
 
-/// The most blocks in [`Reconciliation::incomplete`] and in [`Reconciliation::last_written`].
+/// The most blocks in [`Reconciliation::incomplete`] and in [`Reconciliation::without_data`].
 const INCOMPLETE_MAX: usize = 1_000;
+/// The most blocks in [`Reconciliation::last_written`].
 const LAST_WRITTEN_MAX: usize = 64;
 
 /// The result of reading all segments.
@@ -171,10 +172,7 @@ impl Refresh<'_> {
                 .partition(|it| folders.get(&it.id).is_some_and(Folder::has_meta));
         // A replica may be older than the marks.
         marked.retain(|it| !is_replica && folders[&it.id].live_unix_nano.is_none());
-        let mut unclaimed = [view.blocklist.live(), view.blocklist.superseded()].concat();
-        unclaimed.retain(|it| {
-            !claimed.contains(&it.id) && folders.get(&it.id).is_some_and(|it| it.has_data)
-        });
+        let (unclaimed, without_data) = unclaimed_blocks(&view.blocklist, &claimed, &folders);
         let mut reconciliation = Reconciliation {
             unlisted: unlisted.map(|block| block.serial).collect(),
             is_corrupt: compared.damage.is_some(),
@@ -182,6 +180,7 @@ impl Refresh<'_> {
             lost,
             marked,
             unclaimed,
+            without_data,
             unread: compared.unread.clone(),
             withheld: view.withheld.clone(),
             without_meta: compared.without_meta.iter().map(|block| block.meta.clone()).collect(),
@@ -390,6 +389,25 @@ fn without_successor(
         meta.total_spans > 0 && !is_undone && !replaced.contains(&meta.id)
     };
     gone.iter().map(|block| &block.meta).filter(is_lost).cloned().collect()
+}
+
+/// Returns [`Reconciliation::unclaimed`] and [`Reconciliation::without_data`].
+fn unclaimed_blocks(
+    blocklist: &Blocklist,
+    claimed: &HashSet<BlockId>,
+    folders: &Folders,
+) -> (Vec<Arc<BlockMeta>>, Vec<Arc<BlockMeta>>) {
+    let folder =
+        |block: &BlockMeta| folders.get(&block.id).filter(|_| !claimed.contains(&block.id));
+    let without_data: Vec<Arc<BlockMeta>> = (blocklist.live().iter())
+        .filter(|it| it.tempo.is_none() && it.total_spans > 0)
+        .filter(|it| folder(it).is_some_and(|it| it.live_unix_nano.is_some() && !it.has_data))
+        .take(INCOMPLETE_MAX)
+        .cloned()
+        .collect();
+    let with_data = (blocklist.live().iter().chain(blocklist.superseded()))
+        .filter(|it| folder(it).is_some_and(|it| it.has_data));
+    (with_data.chain(&without_data).cloned().collect(), without_data)
 }
 
 /// Returns [`Reconciliation::incomplete`] and [`Reconciliation::last_written`].

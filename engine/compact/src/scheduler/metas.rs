@@ -57,7 +57,7 @@ pub(super) struct Metas {
     /// The markers whose block has no readable meta.
     watched: BTreeMap<BlockId, Watched>,
     pub(super) losses: Losses,
-    /// The indexed blocks that have their meta, but have lost their data.
+    /// The blocks that have their meta, but have lost their data.
     pub(super) without_data: BTreeSet<BlockId>,
     /// The indexed blocks that the next reconciliation checks.
     pub(super) suspects: BTreeSet<BlockId>,
@@ -74,13 +74,21 @@ struct Watched {
 }
 
 impl Metas {
-    /// Repairs the indexed blocks in which a reconciliation or the scrubber has found a fault.
+    /// Repairs the indexed blocks in which a reconciliation or the scrubber has found a fault, and
+    /// records the blocks that have lost their data.
     pub(super) async fn repair_indexed_blocks(
         &mut self,
         pass: &Pass<'_>,
         reconciliation: &Reconciliation,
     ) -> Result<()> {
-        let Some((manifest, _)) = &reconciliation.manifest else { return Ok(()) };
+        let mut without_data = BTreeSet::new();
+        for meta in &reconciliation.without_data {
+            without_data.extend(self.check_data(pass, meta).await?);
+        }
+        let Some((manifest, _)) = &reconciliation.manifest else {
+            self.without_data = without_data;
+            return Ok(());
+        };
         let store = pass.store;
         let missing = || Error::data("the object is missing");
         let writes =
@@ -89,8 +97,7 @@ impl Metas {
 
         let mut suspects = self.suspects.clone();
         suspects.extend(&reconciliation.incomplete);
-        suspects.extend(&self.without_data);
-        let mut without_data = BTreeSet::new();
+        suspects.extend(self.without_data.difference(&without_data));
         if self.is_triggered {
             let check =
                 |&id: &BlockId| read_meta(store, pass.id, id).map(move |it| (id, it)).boxed();
@@ -110,18 +117,24 @@ impl Metas {
                     && !reconciliation.gone.contains(&block.serial)
                 {
                     repair_block(pass, &block.meta).await?;
-                    if exists(store, &block.meta.object_path(DATA_NAME)).await? {
-                        self.losses.forget(block.meta.id);
-                    } else {
-                        self.losses.add_block(pass, &block.meta);
-                        without_data.insert(block.meta.id);
-                    }
+                    without_data.extend(self.check_data(pass, &block.meta).await?);
                 }
             }
         }
         self.without_data = without_data;
         (self.suspects, self.is_triggered) = Default::default();
         Ok(())
+    }
+
+    /// Records whether a block has lost its data, and returns its id if so. A listing alone can miss an
+    /// object that is being written. Cost: one request.
+    async fn check_data(&mut self, pass: &Pass<'_>, meta: &BlockMeta) -> Result<Option<BlockId>> {
+        if exists(pass.store, &meta.object_path(DATA_NAME)).await? {
+            self.losses.forget(meta.id);
+            return Ok(None);
+        }
+        self.losses.add_block(pass, meta);
+        Ok(Some(meta.id))
     }
 
     /// Gives a meta to the unindexed blocks that have a marker and data, but no readable meta. Sends
