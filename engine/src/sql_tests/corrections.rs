@@ -91,6 +91,11 @@ const CORRECTED: &[(&str, &str, &str)] = &[
         "g.k, w FROM a LEFT JOIN (SELECT 1 k) g ON a.k <= g.k ORDER BY 1, w DESC LIMIT 1",
         "1 5",
     ),
+    (
+        "filter_pushdown.rs",
+        "count(l.k) FROM z RIGHT JOIN (SELECT k FROM a WHERE w > 0) l ON z.k = l.k WHERE z.k IS NULL",
+        "1",
+    ),
     ("tuples.rs", "count(*) FROM z WHERE (k, v) < (2, 2)", "1"),
     ("corrections.rs", "count(*) FROM z WHERE k IN (1, 2, 3, 4) AND k IN (v, 6, 7, 8)", "1"),
     ("corrections.rs", "TIMESTAMP '2025-01-31 09:30' < '2025-01-31 09:31'", "true"),
@@ -192,6 +197,22 @@ async fn datafusion_still_needs_each_correction() {
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[tokio::test]
+async fn a_filter_above_an_outer_join_keeps_its_table() {
+    let engine = engine(2).await;
+    let all = "(SELECT value AS k, value AS v FROM range(1000) WHERE value % 100 = 1) l";
+    for one in ["(SELECT 1 AS k, 5 AS v) r", "(SELECT k, w AS v FROM a) r"] {
+        for join in [format!("{all} LEFT JOIN {one}"), format!("{one} RIGHT JOIN {all}")] {
+            for on in ["l.k = r.k", "l.k <= r.k", "l.k = r.k LEFT JOIN z ON z.k = l.k"] {
+                for filter in ["r.k IS NULL", "r.v IS NULL", "coalesce(r.v, 0) = 0"] {
+                    let query = format!("{TABLES} SELECT * FROM {join} ON {on} WHERE {filter}");
+                    assert_eq!(rows(&engine, &query).await.unwrap().len(), 9, "{query}");
+                }
+            }
+        }
+    }
 }
 
 #[tokio::test]

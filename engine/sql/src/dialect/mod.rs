@@ -12,6 +12,7 @@
 //! | `clauses` | clauses that DataFusion lacks or ignores |
 //! | `lateral` | `unnest()` and `generate_series()` of columns |
 //! | `false_keys`, `false_constants` | columns that DataFusion wrongly takes for unique or constant |
+//! | `filter_pushdown` | filters on columns with equal names |
 //! | `tuples` | comparisons of rows, and `IN` with a subquery of several columns |
 //! | `operators` | `^`, `//`, `SIMILAR TO` and type names |
 //! | `negation` | unary minus of ranks and lengths |
@@ -38,6 +39,7 @@ mod corrections;
 mod durations;
 mod false_constants;
 mod false_keys;
+mod filter_pushdown;
 mod json;
 mod lateral;
 mod negation;
@@ -71,6 +73,7 @@ pub(crate) use self::{
     corrections::{Corrections, corrected, with_exact_constants, with_qualified_unions},
     false_constants::FalseConstants,
     false_keys::{FalseKeys, TableKeys},
+    filter_pushdown::UnambiguousPushdown,
     reuse::check_reused_tables,
     series::series_bytes,
     subqueries::{UncorrelatedLaterals, has_subqueries, rewrite_subqueries, with_nullable_scalars},
