@@ -27,14 +27,22 @@ use skein_base::{
     memory::Reservation,
 };
 use skein_catalog::meta::{BlockMeta, INDEX_NAME};
-use skein_spans::schema::{Column, EventColumn, NestedScope, SpanSchema, link_fields};
+use skein_spans::{
+    builder::SpanBuilder,
+    gather::OrderedSpans,
+    schema::{Column, ColumnPolicy, EventColumn, NestedScope, SpanSchema, link_fields},
+};
 use skein_store::corruption;
 
 pub use self::partial::{HeldChunks, StoredColumn};
 pub use super::row_group::Rows;
 use super::{
-    checksums::Checksums, data_file::DataFile, footer::Footer, index::BlockIndex,
-    row_group::FetchedColumns, writer::rows_of,
+    checksums::Checksums,
+    data_file::DataFile,
+    footer::Footer,
+    index::BlockIndex,
+    row_group::FetchedColumns,
+    writer::{rows_of, write_block},
 };
 use crate::fetched::FetchedRanges;
 
@@ -85,17 +93,41 @@ pub struct BlockReader {
 
 impl BlockReader {
     /// Opens a block. Cost: two concurrent requests, and some milliseconds to parse a wide footer.
-    /// Errors: `Data` if the objects are corrupt, otherwise those of the store.
+    /// Errors: `Data` if a block with spans is corrupt, otherwise those of the store.
     pub async fn open(store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
-        let opened = Self::open_from(store, &meta, footer_range(&meta)).await;
-        opened.map(|(block, _)| block).map_err(|e| e.context(opening(&meta)))
+        match Self::open_from(store.clone(), &meta, footer_range(&meta)).await {
+            Ok((block, _)) => Ok(block),
+            Err(error) => Self::empty_or(error, store, meta),
+        }
     }
 
     /// Opens a small block, and keeps its data in memory. Cost and errors: see [`Self::open`].
     pub async fn open_in_memory(store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
-        let opened = Self::open_from(store, &meta, 0..meta.data_bytes).await;
-        let (block, bytes) = opened.map_err(|e| e.context(opening(&meta)))?;
-        Ok(Self { file: block.file.holding(bytes), ..block })
+        match Self::open_from(store.clone(), &meta, 0..meta.data_bytes).await {
+            Ok((block, bytes)) => Ok(Self { file: block.file.holding(bytes), ..block }),
+            Err(error) => Self::empty_or(error, store, meta),
+        }
+    }
+
+    /// Returns `error`, unless it is about damaged objects of an empty block. Such a block only
+    /// replaces others through its meta, so no query or job needs its other objects.
+    fn empty_or(error: Error, store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
+        // Metas of earlier versions have no checksum, so one count alone could be corrupt.
+        let is_empty = (meta.total_spans, meta.total_traces, meta.row_groups) == (0, 0, 0);
+        if !(is_empty && error.is_damage()) {
+            return Err(error.context(opening(&meta)));
+        }
+        let nothing = OrderedSpans::of(SpanBuilder::default().snapshot(), ColumnPolicy::BLOCK);
+        let objects = write_block(&nothing)?;
+        let end = objects.data.len() - TAIL_BYTES as usize;
+        let footer = Footer::parse(&objects.data[end - objects.footer_bytes..end])?;
+        let file = DataFile::new(store, &meta);
+        Ok(Self::new(meta, file, footer, BlockIndex::parse(&objects.index)?))
+    }
+
+    fn new(meta: Arc<BlockMeta>, file: DataFile, footer: Footer, index: BlockIndex) -> Self {
+        let (memory, may_lack_starts) = (OnceLock::new(), OnceLock::new());
+        Self { meta, file, footer, index, memory, may_lack_starts, bytes_per_wait: 0 }
     }
 
     /// Opens a block from `range` of its data file, which must include the footer.
@@ -117,8 +149,7 @@ impl BlockReader {
         if footer.row_groups().len() != index.row_groups.len() {
             return Err(Error::data("the row groups in the footer do not match the index"));
         }
-        let (meta, memory, may_lack_starts) = (meta.clone(), OnceLock::new(), OnceLock::new());
-        Ok((Self { meta, file, footer, index, memory, may_lack_starts, bytes_per_wait: 0 }, bytes))
+        Ok((Self::new(meta.clone(), file, footer, index), bytes))
     }
 
     fn reading(&self) -> String {

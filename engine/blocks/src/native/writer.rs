@@ -107,7 +107,7 @@ pub struct BlockObjects {
     pub end_unix_nano: u64,
 }
 
-/// Encodes `spans`, which must not be empty. Cost: some 0.5 to 1.3 µs per span, and memory for the
+/// Encodes `spans`, which may be empty. Cost: some 0.5 to 1.3 µs per span, and memory for the
 /// compressed block and the columns of one row group. Errors: `Internal`.
 pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     let large_values = LargeValues::of(spans);

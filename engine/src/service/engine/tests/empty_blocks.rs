@@ -1,5 +1,6 @@
 //! A block without spans has no row group. It changes no answer, and can be merged like any other.
 
+use skein_catalog::meta::{INDEX_NAME, bloom_name};
 use skein_compact::BlockMerger;
 
 use super::*;
@@ -51,5 +52,41 @@ async fn a_block_without_spans_is_merged_alone_and_with_others() {
         let block = OpenBlock::open(world.store.clone(), Arc::new(merged)).await.unwrap();
         let rows = block.index().row_groups.iter().map(|group| u64::from(group.rows));
         assert_eq!(rows.sum::<u64>(), spans);
+    }
+}
+
+#[tokio::test]
+async fn lost_or_corrupt_objects_matter_only_if_their_block_has_spans() {
+    let (tenant, bloom) = (TenantId::single(), bloom_name(0));
+    let objects = [&[DATA_NAME][..], &[INDEX_NAME], &[DATA_NAME, INDEX_NAME, &bloom]];
+    for (names, is_lost) in objects.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let world = Engines::new().await;
+        let damage = async |block: &BlockMeta| {
+            for path in names.iter().map(|name| block.object_path(name)) {
+                if is_lost {
+                    world.store.delete(&path).await.unwrap();
+                } else {
+                    world.store.put(&path, "corrupt".into()).await.unwrap();
+                }
+            }
+        };
+        let full = world.catalog.snapshot(&tenant).blocklist.live()[0].clone();
+        let expected = world.traces_after_all_queries(0).await;
+        let empty = world.add_empty_block().await;
+        damage(&empty).await;
+        for bytes_per_wait in STORES {
+            assert_eq!(world.traces_after_all_queries(bytes_per_wait).await, expected, "{names:?}");
+        }
+        assert_eq!(world.catalog.unreadable(), []);
+
+        let (merger, inputs) = (BlockMerger::new(world.store.clone()), [empty, full.clone()]);
+        let merged = merger.merge_into(&tenant, BlockId::random(), &inputs).await.unwrap();
+        assert_eq!(merged.total_spans, full.total_spans);
+
+        damage(&full).await;
+        assert!(OpenBlock::open(world.store.clone(), full.clone()).await.unwrap_err().is_damage());
+        assert!(
+            OpenBlock::open_in_memory(world.store.clone(), full).await.unwrap_err().is_damage()
+        );
     }
 }
