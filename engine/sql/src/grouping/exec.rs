@@ -157,10 +157,10 @@ impl Function {
         let groups = if is_vectorised {
             function.create_groups_accumulator()?
         } else {
-            let function = function.clone();
-            Box::new(Pending::new(GroupsAccumulatorAdapter::new(move || {
-                function.create_accumulator()
-            })))
+            let (function, object_bytes) =
+                (function.clone(), function.create_accumulator()?.size());
+            let objects = GroupsAccumulatorAdapter::new(move || function.create_accumulator());
+            Box::new(Pending::new(objects, object_bytes))
         };
         Ok(Self { arguments, filter, constants: None, groups, is_vectorised })
     }

@@ -30,6 +30,9 @@ pub(super) struct Pending {
     bytes: usize,
     /// The number of groups.
     count: usize,
+    /// The number of groups that have their object, and the size of a new one.
+    created: usize,
+    object_bytes: usize,
 }
 
 /// The arguments for some rows, the group of each row, and which rows count.
@@ -69,13 +72,23 @@ impl Rows {
 }
 
 impl Pending {
-    pub(super) fn new(groups: GroupsAccumulatorAdapter) -> Self {
-        Self { groups, waiting: Vec::new(), rows: 0, bytes: 0, count: 0 }
+    pub(super) fn new(groups: GroupsAccumulatorAdapter, object_bytes: usize) -> Self {
+        Self { groups, waiting: Vec::new(), rows: 0, bytes: 0, count: 0, created: 0, object_bytes }
+    }
+
+    fn before_emitting(&mut self, emit_to: EmitTo) -> Result<()> {
+        self.flush()?;
+        let left = match emit_to {
+            EmitTo::All => 0,
+            EmitTo::First(count) => self.count - count,
+        };
+        (self.count, self.created) = (left, left);
+        Ok(())
     }
 
     /// Passes on all collected rows.
     fn flush(&mut self) -> Result<()> {
-        (self.rows, self.bytes) = (0, 0);
+        (self.rows, self.bytes, self.created) = (0, 0, self.count);
         match Rows::concatenated(take(&mut self.waiting))? {
             Some(rows) => self.groups.update_batch(
                 &rows.values,
@@ -110,17 +123,17 @@ impl GroupsAccumulator for Pending {
 
     fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
         self.flush()?;
-        self.count = count;
+        (self.count, self.created) = (count, count);
         self.groups.merge_batch(values, groups, count)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        self.flush()?;
+        self.before_emitting(emit_to)?;
         self.groups.evaluate(emit_to)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.flush()?;
+        self.before_emitting(emit_to)?;
         self.groups.state(emit_to)
     }
 
@@ -133,6 +146,6 @@ impl GroupsAccumulator for Pending {
     }
 
     fn size(&self) -> usize {
-        self.groups.size() + self.bytes
+        self.groups.size() + self.bytes + (self.count - self.created) * self.object_bytes
     }
 }
