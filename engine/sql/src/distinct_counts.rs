@@ -18,8 +18,8 @@ use datafusion::{
 
 /// Replaces counts beside a `count(DISTINCT text)` by sums. DataFusion can then group twice: first
 /// by the text as well, then without it (its rule `single_distinct_aggregation_to_group_by`, which
-/// accepts sums, minima and maxima but no counts). Without this, each group would have its own
-/// table of texts, which takes about ten kilobytes even for a single text.
+/// accepts sums, minima and maxima but no counts). Both steps can then
+/// [group by codes](crate::grouping).
 /// ```text
 /// Aggregate: [trace_id],                               Projection: trace_id, coalesce(sum(1), 0) AS count(*), count(DISTINCT name)
 ///   [count(*), count(DISTINCT name)]        →            Aggregate: [trace_id], [sum(1), count(DISTINCT name)]

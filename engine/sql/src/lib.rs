@@ -42,6 +42,7 @@
 //! | `per_trace` | joins and aggregations on `trace_id`, one row group at a time |
 //! | `grouping` | faster `GROUP BY` for texts |
 //! | `distinct_counts` | faster `count(DISTINCT …)` of texts with `GROUP BY` |
+//! | `distinct_strings` | the accumulators of `count(DISTINCT …)` for strings |
 //! | `percentiles` | faster `approx_percentile_cont()` with `GROUP BY` |
 //! | `top_per_group` | fewer rows to sort for the top N of each group |
 //! | `utc` | faster `date_trunc()` for times in UTC |
@@ -78,6 +79,7 @@ mod deadline;
 mod dialect;
 pub mod distinct;
 mod distinct_counts;
+mod distinct_strings;
 pub mod error;
 pub mod formulas;
 pub mod functions;

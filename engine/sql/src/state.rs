@@ -14,6 +14,7 @@ use skein_base::{error::Result, memory::Pool, tenant::TenantId};
 use super::{
     dialect::{self, Corrections},
     distinct_counts::DistinctCounts,
+    distinct_strings,
     error::sql_error,
     functions,
     grouping::GroupByCodes,
@@ -110,6 +111,7 @@ fn builder(partitions: usize) -> SessionStateBuilder {
 /// replacements return the same values, or estimates that are as good.
 fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
     let builder = dialect::with_functions(patterns::with_checks(builder));
+    let builder = distinct_strings::with_count(builder);
     functions::with_scalars_and_aggregates(percentiles::estimate_fast(utc::truncate_fast(builder)))
 }
 

@@ -1,6 +1,7 @@
 //! No SQL statement ends the process or keeps its threads and memory.
 
 mod generated;
+mod many_groups;
 mod patterns;
 mod planning;
 mod sizes;
