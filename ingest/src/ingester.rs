@@ -267,7 +267,10 @@ impl Ingester {
             self.cut_oldest();
             if quarantine_checked.is_none_or(|last| last.elapsed() >= QUARANTINE_CHECK_PERIOD) {
                 quarantine_checked = Some(Stopwatch::start());
-                // After a failed removal, an idle ingester has no flush that would repeat it.
+                // An idle ingester has no flush that would clean up after failed writes and removals.
+                if !self.segments.is_needed_up_to(u64::MAX) {
+                    self.rotate_log().await;
+                }
                 self.remove_segments().await;
                 if let Err(error) = self.log.expire_quarantine(now).await {
                     tracing::warn!(%error, "failed to remove old corrupt WAL segments; retrying in an hour");
@@ -382,12 +385,7 @@ impl Ingester {
         };
         // Begin a new log segment, so that the segments of this head block can be removed when its
         // block is written.
-        match self.log.rotate().await {
-            Ok(segment) => self.segments.note_closed(segment),
-            Err(error) => {
-                tracing::warn!(%error, "failed to rotate the WAL; continuing with the current segment")
-            }
-        }
+        self.rotate_log().await;
         self.clone().spawn_flush(tenant.clone(), live.clone(), sealed);
         self.head_blocks_changed.notify_waiters();
     }
@@ -464,6 +462,16 @@ impl Ingester {
             );
         }
         segments > 0
+    }
+
+    /// Closes the current log segment. Only closed segments are removed.
+    async fn rotate_log(&self) {
+        match self.log.rotate().await {
+            Ok(segment) => self.segments.note_closed(segment),
+            Err(error) => {
+                tracing::warn!(%error, "failed to rotate the WAL; continuing with the current segment")
+            }
+        }
     }
 
     /// Removes the log segments that are no longer needed.

@@ -21,7 +21,7 @@ use skein_proto::otlp::{
 };
 use skein_spans::BlockId;
 use skein_store::StorageSettings;
-use skein_testkit::faults::{FaultyStore, LastChange, Request};
+use skein_testkit::faults::{FaultyStore, LastChange, Request, failure};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -588,4 +588,26 @@ async fn an_idle_ingester_repeats_the_failed_removal_of_a_segment() {
     tokio::time::advance(Duration::from_secs(3600)).await;
     wait().await;
     assert!(segments(&*store, &log).await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_ingester_removes_the_segments_of_failed_writes() {
+    let (store, [view, _]) = shared_store();
+    let node = Node::start("a", &(view.clone() as Arc<dyn ObjectStore>)).await;
+    let log = node.ingester.logs(None).remove(0);
+    let wait = || tokio::time::sleep(PATIENCE);
+    wait().await;
+    // The segment is written, but the ownership check after it fails.
+    view.refuse(|_, path| path.starts_with("@cluster/logs/").then(failure));
+    node.push(0).await.unwrap_err();
+    view.refuse(|_, _| None);
+    wait().await;
+    assert_eq!(segments(&*store, &log).await.unwrap().len(), 2, "the push and an empty write");
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    wait().await;
+    assert!(segments(&*store, &log).await.unwrap().is_empty());
+    node.push(0).await.unwrap();
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    wait().await;
+    assert_eq!(node.spans(&[]).await, 1);
 }
