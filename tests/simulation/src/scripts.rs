@@ -113,11 +113,15 @@ pub enum Script {
     ReplacedPatchBeforeCancelledMask,
     /// A grace period begins when an expired block is partly deleted. Then a user is erased by query.
     PartlyDeletedBlockInGracePeriod,
+    /// The process restarts with an archived segment whose patch is listed as unpublished.
+    ArchivedSegmentOfNewPatch,
+    /// Like `ArchivedSegmentOfNewPatch`, but the meta of the patch was never written.
+    ArchivedSegmentOfPatchWithoutMeta,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 42] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -158,6 +162,8 @@ impl Script {
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
         Self::PartlyDeletedBlockInGracePeriod,
+        Self::ArchivedSegmentOfNewPatch,
+        Self::ArchivedSegmentOfPatchWithoutMeta,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -271,6 +277,8 @@ impl Script {
             }
             Self::ExpiredObjects => take(world, &[send, Index, hours(30), ExpireObjects]),
             Self::ArchivedObjects => take(world, &[send, Index, hours(30), ArchiveObjects]),
+            Self::ArchivedSegmentOfNewPatch => archive_segment_of_patch(world, true),
+            Self::ArchivedSegmentOfPatchWithoutMeta => archive_segment_of_patch(world, false),
             Self::UnreadableBlock => {
                 take(world, &[send, Flush]);
                 let (path, data) =
@@ -706,6 +714,46 @@ fn fail_replicas(world: &mut Simulation) {
     (0..30).for_each(|_| world.pass(MINUTE));
     assert_ne!(metas(world), before, "indexing still waits for the replicas");
     world.bucket.state().failing_requests = None;
+}
+
+fn archive_segment_of_patch(world: &mut Simulation, has_meta: bool) {
+    use Step::*;
+    world.merges = false;
+    world.write_overrides();
+    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
+    // The patch replaces a block of an earlier segment, and a new block.
+    let traces: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    world.send_late_to(&traces, false);
+    world.take(Flush);
+    if !has_meta {
+        world.bucket.state().failing_requests =
+            Some(|it| it.starts_with("PUT ") && it.contains("/meta.json"));
+    }
+    world.take(Index);
+    world.kill(0);
+    world.bucket.state().failing_requests = None;
+    let before = world.manifest().unwrap();
+    assert!(!before.unpublished.is_empty());
+    let path = segment_path(&world.tenant().id, before.segments.last().unwrap().id).to_string();
+    let tag = world.objects()[&path].tag;
+    world.bucket.state().refused.insert(tag, Refusal::Archived);
+    world.restart(0);
+    world.pass(6 * HOUR);
+    world.send(Traffic::Mixed);
+    world.flush();
+    world.request_indexing();
+    (0..5).for_each(|_| world.pass(MINUTE));
+    let after = world.manifest().unwrap();
+    assert_eq!(after.totals().blocks, before.totals().blocks + 1, "only the new block is added");
+    assert_eq!(after.unpublished, before.unpublished);
+    (0..5).for_each(|_| world.pass(MINUTE));
+    assert_eq!(world.manifest().unwrap().write, after.write, "an idle tenant is written to");
+
+    world.bucket.state().refused.clear();
+    (0..5).for_each(|_| world.pass(MINUTE));
+    world.check();
+    assert!(world.manifest().unwrap().unpublished.is_empty());
+    world.take(LoseCatalog);
 }
 
 fn archive_corrupt_segment(world: &mut Simulation) {

@@ -274,6 +274,11 @@ impl TenantCatalog {
         Ok(())
     }
 
+    /// Returns true if a patch in an unreadable segment may replace this unindexed block.
+    pub(super) fn may_be_replaced(&self, block: BlockId) -> bool {
+        self.manifests.has_skipped_patches && self.unmarked.contains(&block)
+    }
+
     /// Returns true if readers have been told of all live blocks without markers.
     pub(super) fn has_announced_unmarked(&self, pass: &Pass<'_>) -> bool {
         let blocks = pass.parts.poller.unmarked_blocks(pass.id);

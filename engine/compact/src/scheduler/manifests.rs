@@ -20,7 +20,7 @@ use skein_catalog::{
     ranges::Ranges,
     records,
     replicas::{StoredReplicas, list_replicas},
-    segment::{segment_path, segments_path},
+    segment::{if_readable, segment_path, segments_path},
 };
 use skein_spans::BlockId;
 use skein_store::{corruption, swap::Swap};
@@ -69,6 +69,9 @@ pub(super) struct Manifests {
     corrupt: BTreeSet<BlockId>,
     /// The epoch of a manifest, and the serials of its patches whose metas are known to be written.
     published: Option<(BlockId, Ranges)>,
+    /// True from skipping the patches of an unreadable segment until a reconciliation has seen them.
+    /// Meanwhile, the blocks that they replace may look unindexed.
+    pub(super) has_skipped_patches: bool,
     is_doubted: bool,
 }
 
@@ -142,6 +145,7 @@ impl Manifests {
         }
         self.is_stored = reconciliation.manifest.is_some() || reconciliation.is_corrupt;
         (self.is_doubted, self.is_fresh) = (false, true);
+        self.has_skipped_patches &= !self.has_all_metas(pass);
         self.first_reconciled_unix_nano.get_or_insert(now);
         self.last_reconciled_unix_nano = Some(now);
         Ok((reconciliation, replicas))
@@ -250,6 +254,11 @@ impl Manifests {
         numbers(&manifest.unpublished).filter(is_left).collect()
     }
 
+    /// Returns true if `manifest` still lists a patch as unpublished whose meta is written.
+    pub(super) fn lists_published(&self, manifest: &Manifest) -> bool {
+        Ranges::of(self.unpublished(manifest)) != manifest.unpublished
+    }
+
     /// Returns false while a patch may be unpublished. Such a patch looks like an abandoned block.
     pub(super) fn has_all_metas(&self, pass: &Pass<'_>) -> bool {
         match &pass.view().manifest {
@@ -259,17 +268,26 @@ impl Manifests {
     }
 
     /// Writes the metas that the patches of `manifest` lack. The order matters: the last patch of a
-    /// job replaces blocks whose spans are partly in the earlier ones.
+    /// job replaces blocks whose spans are partly in the earlier ones. The patches of an
+    /// unreadable segment stay unpublished, so that it does not stop the indexing of new blocks.
     pub(super) async fn publish(&mut self, pass: &Pass<'_>, manifest: &Manifest) -> Result<()> {
+        let mut skipped = Ranges::default();
         for serial in self.unpublished(manifest) {
             let segment =
                 manifest.segment_of(serial).filter(|segment| !segment.dropped.contains(serial));
-            let Some(segment) = segment else { continue };
-            if let Some(patch) = pass.segments().blocks(pass.id, segment).await?.by_serial(serial) {
+            let Some(segment) = segment.filter(|_| !skipped.contains(serial)) else { continue };
+            let Some(blocks) = if_readable(pass.segments().blocks(pass.id, segment).await)? else {
+                (skipped, self.has_skipped_patches) = (skipped.with(&segment.serials), true);
+                continue;
+            };
+            if let Some(patch) = blocks.by_serial(serial) {
                 write_meta(pass.store, &patch.meta).await?;
             }
         }
-        self.published = Some((manifest.epoch, manifest.unpublished.clone()));
+        self.published = Some((manifest.epoch, manifest.unpublished.without(&skipped)));
+        if self.has_skipped_patches && skipped.is_empty() {
+            self.doubt();
+        }
         Ok(())
     }
 }

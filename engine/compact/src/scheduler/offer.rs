@@ -280,6 +280,7 @@ impl Planner<'_> {
                 && !self.tenant.expiry.has_expired(self.pass, block)
                 && !self.tenant.attempts.backoff.waits(block.id, now)
                 && !view.unscreened.contains(&block.id)
+                && !self.tenant.catalog.may_be_replaced(block.id)
                 // With a new block, a manifest that was rolled back would look current.
                 && view.lost_erasure.is_none()
                 // Once the block has left the list, an unmarked block that it replaces would count.

@@ -138,7 +138,8 @@ impl Removals<'_> {
         let now = pass.now();
         let is_old =
             |it: &RecentBlock| now.saturating_sub(it.since_unix_nano) >= nanos(MARKER_WAIT);
-        let only_patches = known.recent.is_empty() && !known.unpublished.is_empty();
+        let only_patches =
+            known.recent.is_empty() && self.catalog.manifests.lists_published(&known);
         if !only_patches && !known.recent.iter().any(is_old) {
             return Ok(());
         }
