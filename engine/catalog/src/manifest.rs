@@ -533,6 +533,12 @@ impl Manifest {
         self.segments.iter().find(|segment| segment.serials.contains(serial))
     }
 
+    /// Returns the serials of the indexed blocks that are not dropped.
+    pub fn stored_serials(&self) -> Ranges {
+        let stored = self.segments.iter().map(|it| it.serials.without(&it.dropped));
+        stored.flat_map(|serials| serials.ranges().to_vec()).collect()
+    }
+
     /// Returns true if readers ignore the marker of this block.
     pub fn is_recent(&self, block: BlockId) -> bool {
         self.recent.iter().any(|recent| recent.id == block)

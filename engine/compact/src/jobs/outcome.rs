@@ -238,13 +238,9 @@ impl Outcome {
 
 impl Indexed {
     fn apply(&self, job: BlockId, manifest: &Manifest, now_unix_nano: u64) -> Option<Applied> {
-        let stored = manifest
-            .segments
-            .iter()
-            .flat_map(|it| it.serials.without(&it.dropped).ranges().to_vec());
         // If retention has taken an input meanwhile, its spans must not come back.
         if manifest.next_serial != self.first_serial
-            || !self.inputs.without(&stored.collect()).is_empty()
+            || !self.inputs.without(&manifest.stored_serials()).is_empty()
         {
             return None;
         }

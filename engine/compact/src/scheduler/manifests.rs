@@ -282,6 +282,9 @@ impl Manifests {
             };
             if let Some(patch) = blocks.by_serial(serial) {
                 write_meta(pass.store, &patch.meta).await?;
+                // The segment may have been unreadable during the last reconciliation.
+                let is_replaced = |it: &Arc<BlockMeta>| patch.meta.replaces.contains(&it.id);
+                self.has_skipped_patches |= pass.view().blocklist.live().iter().any(is_replaced);
             }
         }
         self.published = Some((manifest.epoch, manifest.unpublished.without(&skipped)));

@@ -227,7 +227,8 @@ impl Planner<'_> {
         self.is_indexing_due(waiting, manifest).then(|| Work::Index {
             blocks: plan::next_blocks(waiting, window_nanos, blocks_max),
             window_nanos,
-            merges_small: self.pass.may_merge,
+            // Replaced blocks stay while a patch is unpublished, so merging would only add copies.
+            merges_small: self.pass.may_merge && !self.tenant.catalog.manifests.has_skipped_patches,
             needs_rollup: !self.pass.settings.keep.is_empty(),
             block_bytes_max: stages::block_bytes_max(&self.pass.settings),
             deletions: self.tenant.deletions.ids(),

@@ -1,7 +1,9 @@
 //! Deals with the end of a job: applies its outcome to the manifest.
 
 use skein_base::error::Result;
-use skein_catalog::{Attempt, meta::is_disk_full, records, segment::segment_path};
+use skein_catalog::{
+    Attempt, manifest::Manifest, meta::is_disk_full, records, segment::segment_path,
+};
 use skein_spans::BlockId;
 
 use super::{
@@ -103,22 +105,29 @@ impl Outcomes<'_> {
             return Ok(Ending::Refused);
         }
         let (mut indexed, mut retired, mut was_written) = (0, Vec::new(), false);
-        let clock = &pass.parts.clock;
+        let (clock, has_skipped_patches) = (&pass.parts.clock, self.manifests.has_skipped_patches);
+        let mut blocking = None;
         let changed = self.manifests.change(pass, |manifest| {
             // A swap can count as lost although it took place, if another one follows at once.
             was_written = manifest.segments.iter().any(|segment| segment.id == job.id);
             let applied =
                 outcome.apply(&manifest, clock.now_unix_nano()).filter(|_| !was_written)?;
+            if has_skipped_patches {
+                blocking = blocking_segment(&manifest, &applied.manifest);
+            }
             indexed = applied.indexed.len();
             retired.clone_from(&applied.retired);
-            Some(applied)
+            blocking.is_none().then_some(applied)
         });
         match changed.await {
             Ok(true) => self.manifests.is_fresh = true,
             Ok(false) if was_written => self.manifests.doubt(),
             Ok(false) => {
                 discard_job(pass, job, &outcome).await;
-                return Ok(Ending::Refused);
+                return Ok(blocking.map_or(Ending::Refused, |segment| {
+                    let path = segment_path(pass.id, segment);
+                    Ending::Failed(format!("the scheduler cannot read {path}; run skein verify"))
+                }));
             }
             Err(error) => {
                 // After other failures, the manifest may still arrive.
@@ -183,6 +192,14 @@ impl Outcomes<'_> {
         let version = self.expiry.kept.read(pass).await?.version;
         Ok(outcome.kept_version().is_none_or(|read| read == version))
     }
+}
+
+/// Returns a segment with unpublished patches, if `after` drops one of its blocks or one in which it
+/// hides rows. Until the patches have metas, a listing finds their spans only in their sources (CO-1).
+fn blocking_segment(before: &Manifest, after: &Manifest) -> Option<BlockId> {
+    let dropped = before.stored_serials().without(&after.stored_serials());
+    let mut unpublished = before.segments.iter().filter(|it| it.serials.meets(&before.unpublished));
+    unpublished.find(|it| dropped.meets(&it.serials) || dropped.meets(&it.hides)).map(|it| it.id)
 }
 
 /// Deletes the objects of a job that no manifest names. If this fails, a reconciliation finds them.

@@ -181,7 +181,8 @@ async fn restore_segment(
     Ok(None)
 }
 
-/// Writes the metas of the patches that can still be found.
+/// Writes the metas of the patches that can still be found. Those of an unreadable segment stay
+/// unpublished, or they would be deleted as abandoned blocks.
 async fn publish_remaining(
     pass: &Pass<'_>,
     manifests: &mut Manifests,
@@ -192,12 +193,15 @@ async fn publish_remaining(
     for segment in
         manifest.segments.iter().filter(|segment| segment.serials.meets(&manifest.unpublished))
     {
-        if readable_blocks(pass, segment).await?.is_none() {
+        if readable_blocks(pass, segment).await?.is_none()
+            && !pass.segments().is_unreadable(segment.id)
+        {
             left = left.without(&segment.serials);
         }
     }
-    manifests.publish(pass, &Manifest { unpublished: left, ..manifest.clone() }).await?;
-    manifest.unpublished = Ranges::default();
+    manifest.unpublished = left;
+    manifests.publish(pass, manifest).await?;
+    manifest.unpublished = Ranges::of(manifests.unpublished(manifest));
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 
 mod grace_failures;
 mod grace_races;
+mod unpublished;
 
 use std::{
     ops::{Deref, Range},
