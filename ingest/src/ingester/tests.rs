@@ -122,6 +122,14 @@ fn request(number: u64) -> Bytes {
     .into()
 }
 
+/// Returns true if a file of the log in `folder` has `request(number)`.
+fn is_in_log(folder: &Path, number: u64) -> bool {
+    let request = request(number);
+    let has = |file: Vec<u8>| file.windows(request.len()).any(|bytes| *bytes == *request);
+    let mut files = std::fs::read_dir(folder).unwrap();
+    files.any(|file| std::fs::read(file.unwrap().path()).is_ok_and(has))
+}
+
 fn small_blocks() -> IngesterSettings {
     IngesterSettings { max_block_bytes: 1000, closing_max: Duration::ZERO, ..Default::default() }
 }
@@ -347,12 +355,7 @@ async fn a_cleared_log_has_no_earlier_record_of_any_tenant_and_loses_no_later_on
     let folder = tempfile::tempdir().unwrap();
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let start = || Process::start(folder.path(), store.clone(), IngesterSettings::default());
-    let is_logged = |number: u64| {
-        let request = request(number);
-        let has = |file: Vec<u8>| file.windows(request.len()).any(|bytes| *bytes == *request);
-        let mut files = std::fs::read_dir(folder.path()).unwrap();
-        files.any(|file| std::fs::read(file.unwrap().path()).is_ok_and(has))
-    };
+    let is_logged = |number: u64| is_in_log(folder.path(), number);
     let [quiet, busy] = ["quiet", "busy"].map(|tenant| TenantId::parse(tenant).unwrap());
     let earlier = start().await;
     earlier.push(&quiet, 0).await.unwrap();
@@ -378,6 +381,35 @@ async fn a_cleared_log_has_no_earlier_record_of_any_tenant_and_loses_no_later_on
         assert!((first + 5 - live..first + 5).all(is_logged), "live spans stay in the log");
     }
     assert_eq!(process.spans(&quiet), (2, 0));
+}
+
+#[tokio::test]
+async fn an_idle_ingester_removes_an_unacknowledged_record_from_the_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let flush_check_period = Duration::from_millis(1);
+    let settings = IngesterSettings { flush_check_period, ..Default::default() };
+    let start = || Process::start(folder.path(), store.clone(), settings.clone());
+    let (process, tenant) = (start().await, TenantId::parse("idle").unwrap());
+    let record = crate::log::record(1, &Payload::Otlp(request(0)));
+    process.ingester.log.append(&tenant, record).await.unwrap();
+    assert!(is_in_log(folder.path(), 0));
+
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let running = tokio::spawn(process.ingester.clone().run(stopped));
+    let removal = async {
+        while is_in_log(folder.path(), 0) {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, removal).await.expect("the record is removed");
+    process.push(&tenant, 1).await.unwrap();
+    drop(stop);
+    running.await.unwrap();
+    process.ingester.stop(false).await.unwrap();
+    drop(process);
+    let (in_blocks, live) = start().await.spans(&tenant);
+    assert_eq!(in_blocks + live, 1);
 }
 
 /// Returns the head block that the store names as unflushed.
