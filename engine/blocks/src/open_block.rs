@@ -48,7 +48,7 @@ impl From<BlockReader> for OpenBlock {
 }
 
 impl OpenBlock {
-    /// Opens a block. Errors: `Data` if the objects are corrupt, otherwise those of the store.
+    /// Opens a block. Errors: `Data` if a block with spans is corrupt, otherwise those of the store.
     pub async fn open(store: Arc<dyn ObjectStore>, meta: Arc<BlockMeta>) -> Result<Self> {
         match meta.tempo {
             None => BlockReader::open(store, meta).await.map(Self::Native),

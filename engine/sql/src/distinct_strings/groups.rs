@@ -45,7 +45,7 @@ impl GroupedStrings {
         Self { strings: StringSet::new(kind), members: Members::default() }
     }
 
-    /// Adds some rows of `values`. `rows` has each row with its group, of which there are `count`.
+    /// Adds some rows of `values`. `rows` yields (row, group) pairs. `count` is the total number of groups.
     fn add(
         &mut self,
         values: &ArrayRef,

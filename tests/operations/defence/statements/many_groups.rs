@@ -27,7 +27,7 @@ fn distinct_strings_are_counted_in_many_groups() {
 }
 
 #[test]
-fn large_states_of_many_groups_are_refused_before_they_are_allocated() {
+fn large_states_of_many_groups_are_refused_within_the_memory_limit() {
     let server = small_server(6_000, json!({}));
     for statement in [
         "SELECT approx_distinct(CAST(value % 100 AS SMALLINT)) FROM range(150000) GROUP BY to_hex(value)",
