@@ -539,6 +539,15 @@ impl Manifest {
         stored.flat_map(|serials| serials.ranges().to_vec()).collect()
     }
 
+    /// Has readers ignore the markers of `blocks`, which the scheduler then deletes.
+    pub fn add_recent(&mut self, blocks: &[BlockId], since_unix_nano: u64) {
+        for &id in blocks {
+            if !self.is_recent(id) {
+                self.recent.push(RecentBlock { id, since_unix_nano });
+            }
+        }
+    }
+
     /// Returns true if readers ignore the marker of this block.
     pub fn is_recent(&self, block: BlockId) -> bool {
         self.recent.iter().any(|recent| recent.id == block)

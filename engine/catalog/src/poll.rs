@@ -105,6 +105,8 @@ pub struct Reconciliation {
     pub without_meta: Vec<Arc<BlockMeta>>,
     /// The serials of the indexed blocks that the listing shows without any meta, for whatever reason.
     pub unlisted: Vec<u64>,
+    /// The indexed blocks whose markers readers do not ignore, as after a repeated copy of the store.
+    pub stale_markers: Vec<BlockId>,
     /// The indexed blocks whose meta is empty, or that lack their data or their bloom filter.
     pub incomplete: Vec<BlockId>,
     /// The indexed blocks whose metas were written last. An edited meta is among them.

@@ -175,6 +175,7 @@ impl Refresh<'_> {
         let (unclaimed, without_data) = unclaimed_blocks(&view.blocklist, &claimed, &folders);
         let mut reconciliation = Reconciliation {
             unlisted: unlisted.map(|block| block.serial).collect(),
+            stale_markers: compared.blocks.iter().map(|it| it.meta.id).filter(is_new).collect(),
             is_corrupt: compared.damage.is_some(),
             gone: compared.gone.iter().map(|block| block.serial).collect(),
             lost,

@@ -209,7 +209,8 @@ impl TenantCatalog {
                 Err(error) => Err(error),
             };
             if matches!(repaired, Ok(false)) && !replace_withheld(pass, &found.withheld).await {
-                return self.metas.losses.forget_returned(pass, &self.metas.without_data).await;
+                self.metas.losses.forget_returned(pass, &self.metas.without_data).await?;
+                return self.ignore_stale_markers(pass, &found).await;
             }
             // Only a listing shows the blocks that are unindexed again.
             self.manifests.doubt();
@@ -217,6 +218,24 @@ impl TenantCatalog {
             found = self.reconcile(pass).await?;
         }
         Ok(())
+    }
+
+    /// Hands the markers of indexed blocks to the usual cleanup. No job would take these blocks.
+    async fn ignore_stale_markers(
+        &mut self,
+        pass: &Pass<'_>,
+        found: &Reconciliation,
+    ) -> Result<()> {
+        let Some((known, _)) = found.manifest.as_ref().filter(|_| !found.stale_markers.is_empty())
+        else {
+            return Ok(());
+        };
+        let change = |mut manifest: Manifest| {
+            manifest.add_recent(&found.stale_markers, pass.now());
+            // Under another epoch, the blocks may be unindexed again.
+            (manifest.epoch == known.epoch).then(|| only_manifest(manifest))
+        };
+        self.manifests.change(pass, change).await.map(drop)
     }
 
     /// Makes a manifest without segments, unless another scheduler was faster.

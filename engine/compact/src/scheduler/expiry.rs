@@ -8,7 +8,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use skein_base::error::Result;
 use skein_catalog::{
     BlockMeta, Blocklist, TenantBlocks,
-    manifest::{IndexSegment, Manifest, RecentBlock},
+    manifest::{IndexSegment, Manifest},
     markers::Markers,
     meta::is_disk_full,
     ranges::Ranges,
@@ -185,12 +185,7 @@ impl Expiry {
             let (clock, has_rules) = (&pass.parts.clock, !pass.settings.keep.is_empty());
             let change = |manifest: Manifest| {
                 let mut next = expired.taken_from(manifest, &self.kept, has_rules);
-                let since_unix_nano = clock.now_unix_nano();
-                for &id in &ignored {
-                    if !next.manifest.is_recent(id) {
-                        next.manifest.recent.push(RecentBlock { id, since_unix_nano });
-                    }
-                }
+                next.manifest.add_recent(&ignored, clock.now_unix_nano());
                 next
             };
             if change((**known).clone()).manifest != **known {

@@ -514,6 +514,21 @@ async fn only_markers_of_blocks_that_will_never_be_indexed_are_deleted() {
 }
 
 #[tokio::test]
+async fn a_reconciliation_removes_a_marker_that_returns_to_an_indexed_block() {
+    let world = Schedulers::new();
+    let (process, meta) = (world.start(), world.ingest(0..10, 1).await);
+    process.run_indexing().await.unwrap();
+    world.pass(&process, 2, MINUTE).await;
+    assert_eq!(world.count("@catalog/new").await, 0);
+    write_marker(&*world.store, &tenant(), meta.id).await.unwrap();
+    // The first pass of a process reconciles, so the block never looks new.
+    for _ in 0..2 {
+        world.pass(&world.start(), 1, MINUTE).await;
+    }
+    assert_eq!((world.count("@catalog/new").await, world.rows().await), (0, (10, 0)));
+}
+
+#[tokio::test]
 async fn a_corrupt_manifest_or_segment_is_built_again() {
     for damages_manifest in [true, false] {
         let world = Schedulers::new();
