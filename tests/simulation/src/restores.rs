@@ -56,11 +56,8 @@ impl Simulation {
             Recovery::Restore => &[MARK],
         };
         objects.retain(|path, _| !left_out.iter().any(|part| path.contains(part)));
-        for tenant in self.tenants.iter().filter(|_| how == Recovery::Copy) {
-            let own = || objects.keys().filter(|path| path.starts_with(&format!("{}/", tenant.id)));
-            if !own().any(|path| path.ends_with("/meta.json")) {
-                self.ownerless.extend(own().cloned());
-            }
+        if how == Recovery::Copy {
+            self.note_ownerless(&objects);
         }
         self.kill(0);
         self.bucket.state().objects.clear();

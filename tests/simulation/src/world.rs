@@ -49,7 +49,7 @@ pub struct Simulation {
     pub backup: Option<Backup>,
     /// The first copy of a store that is being moved.
     pub first_copy: Objects,
-    /// The objects that came back into a directory without blocks or a manifest, where Skein deletes nothing.
+    /// The objects in a directory without blocks or a manifest, where Skein deletes nothing.
     pub ownerless: Vec<String>,
     /// While the settings are wrong: the number of processes that had started before.
     pub mistake: Option<u64>,
@@ -137,6 +137,16 @@ impl Simulation {
 
     pub fn objects(&self) -> Objects {
         self.bucket.state().objects.clone()
+    }
+
+    /// Records the files in directories without blocks. `objects` is a store without manifests.
+    pub fn note_ownerless(&mut self, objects: &Objects) {
+        for tenant in &self.tenants {
+            let own = || objects.keys().filter(|path| path.starts_with(&format!("{}/", tenant.id)));
+            if !own().any(|path| path.contains("/meta.")) {
+                self.ownerless.extend(own().cloned());
+            }
+        }
     }
 
     /// Returns a copy of the store. Its requests are ready at once.
