@@ -293,6 +293,7 @@ impl Simulation {
         self.kill(0);
         self.bucket.state().objects.retain(|path, _| !path.starts_with("@catalog/"));
         self.note_ownerless(&self.objects());
+        self.hide_masked_traces();
         for span in self.tenants.iter_mut().flat_map(Tenant::spans_mut) {
             span.is_estimated |= span.may_be_downsampled;
         }

@@ -193,6 +193,12 @@ impl Simulation {
         }
     }
 
+    /// Lets open masks hide their traces again, as they do while old blocks wait for indexing.
+    pub fn hide_masked_traces(&mut self) {
+        let requests = self.tenants.iter_mut().flat_map(|tenant| &mut tenant.open);
+        requests.for_each(|request| request.rewritten = None);
+    }
+
     fn finish(&mut self, request: Request) {
         assert!(!request.is_cancelled, "{request:?} is erased although it was cancelled");
         // The store has the receipt a moment before the process knows it.

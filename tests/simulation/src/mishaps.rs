@@ -131,10 +131,9 @@ impl Simulation {
         }
         let has_stale_request = stale.keys().any(|path| path.starts_with("@deletions/open/"));
         self.bucket.state().objects.extend(stale);
+        self.hide_masked_traces();
         for tenant in &mut self.tenants {
             tenant.set_policy(tenant.policy);
-            // An open mask hides its traces again, until the old blocks are masked too.
-            tenant.open.iter_mut().for_each(|request| request.rewritten = None);
             // A known limit: an original that returns after downsampling counts like a resent span.
             for span in tenant.spans_mut().filter(|span| span.may_be_downsampled) {
                 (span.is_estimated, span.copies) = (true, span.copies + 1);
