@@ -133,6 +133,7 @@ impl Simulation {
             is_cancelled: false,
             rewritten: None,
             requested,
+            is_clock_set_back: false,
             unlisted: own.iter().map(|trace| trace.id).filter(|id| !ids.contains(id)).collect(),
         });
         if !is_mask && self.random.one_in(4) {
@@ -185,7 +186,8 @@ impl Simulation {
                 // A cancellation may bring back old blocks, which are masked again.
                 let is_rewritten = receipt.rewritten_unix_nano.is_some() && !is_undoing;
                 request.rewritten = request.rewritten.or(Some(now)).filter(|_| is_rewritten);
-                let is_visible = request.rewritten.is_some_and(|since| now > since + 10 * MINUTE);
+                let is_visible = !request.is_clock_set_back
+                    && request.rewritten.is_some_and(|since| now > since + 10 * MINUTE);
                 let fate = if is_visible { Fate::Masked } else { Fate::Masking };
                 tenant.set_fate(&request.user, fate, |trace| trace.fate != Fate::Undecided);
             }

@@ -141,6 +141,8 @@ pub struct Request {
     /// The time at which the receipt was first seen to say `rewritten`.
     pub rewritten: Option<u64>,
     pub requested: u64,
+    /// True if the clock was set back since. Then a new block can look older than the request.
+    pub is_clock_set_back: bool,
     /// The traces of the user that its query did not find, because the store no longer had them.
     pub unlisted: Vec<u128>,
 }

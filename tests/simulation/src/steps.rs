@@ -134,7 +134,12 @@ impl Simulation {
             Step::SetPolicy(policy) => return self.set_policy(policy),
             Step::Mistake(policy) => self.make_mistake(policy),
             Step::UndoMistake => self.undo_mistake(),
-            Step::Skew { seconds } => _ = self.time.set_skew(seconds * 1_000_000_000),
+            Step::Skew { seconds } => {
+                let skew = seconds * 1_000_000_000;
+                let is_back = skew < self.time.set_skew(skew);
+                let requests = self.tenants.iter_mut().flat_map(|tenant| &mut tenant.open);
+                requests.for_each(|request| request.is_clock_set_back |= is_back);
+            }
             Step::ClockJump => {
                 let time = self.random.below(3 * HOUR);
                 self.jump_clock(time);
