@@ -48,6 +48,10 @@ const GROUPS_MAX: usize = 1 << 17;
 /// rows on without grouping them.
 const ROWS_TRIED: usize = 1 << 14;
 
+/// Each row can create an object per function before memory is reserved. Batches are sliced so that
+/// these new objects take at most this much.
+const NEW_OBJECTS_BYTES_MAX: usize = 4 << 20;
+
 /// Computes an aggregation in place of DataFusion's [`AggregateExec`]. That node is the input of
 /// this one, but it never runs: this node takes the keys and functions from it, and reads the rows
 /// from the input of the `AggregateExec`. If the input of this node is of another type, its rows
@@ -145,6 +149,8 @@ struct Function {
     /// own. The first step then groups its rows even if groups seldom repeat, because one object
     /// per row would be too expensive.
     is_vectorised: bool,
+    /// The size of a new group's object, or 0.
+    object_bytes: usize,
 }
 
 impl Function {
@@ -154,15 +160,15 @@ impl Function {
         filter: Option<Arc<dyn PhysicalExpr>>,
     ) -> Result<Self> {
         let is_vectorised = function.groups_accumulator_supported();
+        let object_bytes = if is_vectorised { 0 } else { function.create_accumulator()?.size() };
         let groups = if is_vectorised {
             function.create_groups_accumulator()?
         } else {
-            let (function, object_bytes) =
-                (function.clone(), function.create_accumulator()?.size());
+            let function = function.clone();
             let objects = GroupsAccumulatorAdapter::new(move || function.create_accumulator());
             Box::new(Pending::new(objects, object_bytes))
         };
-        Ok(Self { arguments, filter, constants: None, groups, is_vectorised })
+        Ok(Self { arguments, filter, constants: None, groups, is_vectorised, object_bytes })
     }
 
     fn arguments(&mut self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Option<BooleanArray>)> {
@@ -266,7 +272,9 @@ impl Grouping {
     /// Adds the rows of `batch`. Returns groups for which there is no more room.
     fn add(&mut self, batch: &RecordBatch) -> Result<Vec<RecordBatch>> {
         let mut parts = Vec::new();
-        for rows in slices(Some(batch.clone()), ROWS_MAX) {
+        let object_bytes: usize = self.functions.iter().map(|it| it.object_bytes).sum();
+        let rows_max = (NEW_OBJECTS_BYTES_MAX / object_bytes.max(1)).clamp(1, ROWS_MAX);
+        for rows in slices(Some(batch.clone()), rows_max) {
             let keys = evaluate_expressions_to_arrays(&self.keys, &rows)?;
             if self.by_row {
                 parts.push(self.of_each_row(&rows, keys)?);
