@@ -11,7 +11,7 @@ use datafusion::{
     common::{DataFusionError, Result, internal_err},
     execution::{
         TaskContext,
-        memory_pool::{MemoryConsumer, MemoryReservation},
+        memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation},
     },
     logical_expr::{EmitTo, GroupsAccumulator},
     physical_expr::{
@@ -43,6 +43,10 @@ use skein_plan::node::unary_node;
 /// partition. At this limit it returns its groups and starts again without any: among so many
 /// groups few repeat, and the last step merges those that do.
 const GROUPS_MAX: usize = 1 << 17;
+
+/// The first step also returns its groups at one part in this many of the memory pool. The states
+/// that it returns are copies, for which the next operator needs room.
+const POOL_PARTS: usize = 8;
 
 /// After this many rows, the first step checks whether its groups repeat. If not, it passes the
 /// rows on without grouping them.
@@ -103,7 +107,11 @@ impl ExecutionPlan for GroupByCodesExec {
         let rows = aggregate.input().execute(partition, context.clone())?;
         let memory = MemoryConsumer::new(format!("GroupByCodesExec[{partition}]"))
             .register(context.memory_pool());
-        let grouping = Grouping::new(aggregate, memory)?;
+        let bytes_max = match context.memory_pool().memory_limit() {
+            MemoryLimit::Finite(limit) => limit / POOL_PARTS,
+            _ => usize::MAX,
+        };
+        let grouping = Grouping::new(aggregate, memory, bytes_max)?;
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let batch_size = context.session_config().batch_size().max(1);
         let parts = stream::try_unfold(
@@ -241,10 +249,12 @@ struct Grouping {
     /// groups as rows.
     by_row: bool,
     memory: MemoryReservation,
+    /// The size from which the first step returns its groups.
+    bytes_max: usize,
 }
 
 impl Grouping {
-    fn new(aggregate: &AggregateExec, memory: MemoryReservation) -> Result<Self> {
+    fn new(aggregate: &AggregateExec, memory: MemoryReservation, bytes_max: usize) -> Result<Self> {
         let (mode, keys) = (*aggregate.mode(), aggregate.group_expr().input_exprs());
         let kinds = kinds_of_keys(aggregate)?;
         let arguments = aggregate_expressions(aggregate.aggr_expr(), &mode, keys.len())?;
@@ -266,6 +276,7 @@ impl Grouping {
             rows: 0,
             by_row: false,
             memory,
+            bytes_max,
         })
     }
 
@@ -309,7 +320,9 @@ impl Grouping {
             && self.groups.len() > self.rows / 2;
         self.by_row = seldom_repeat && self.functions.iter().all(|function| function.is_vectorised);
         match memory {
-            Ok(()) => Ok(self.groups.len() < GROUPS_MAX && !self.by_row),
+            Ok(()) => {
+                Ok(self.groups.len() < GROUPS_MAX && self.size() < self.bytes_max && !self.by_row)
+            }
             Err(DataFusionError::ResourcesExhausted(_)) => Ok(false),
             Err(error) => Err(error),
         }
