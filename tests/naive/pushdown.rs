@@ -282,7 +282,10 @@ fn statements(random: &mut Random) -> (String, String) {
     let limit = format!("LIMIT {} OFFSET {}", random.pick(&[1, 3, 20]), random.pick(&[0, 0, 2]));
     let shown = format!("{}, {} AS shown, {key} AS key", table.key, random.pick(table.texts));
     let (shown, order) = match random.below(4) {
-        // Which of several equal rows come is open, so only the key is compared.
+        // Which of several equal rows come is open, so only the key is compared. `-0.0` equals `0.0`.
+        0 if key == "\"span.double\"" => {
+            (format!("{key} + 0 AS key"), format!("ORDER BY {key} {direction} {limit}"))
+        }
         0 => (format!("{key} AS key"), format!("ORDER BY 1 {direction} {limit}")),
         1 => (shown, format!("ORDER BY key {direction}, {} {limit}", table.key)),
         _ => (shown, String::new()),
@@ -331,6 +334,25 @@ fn fuzz_statements_give_the_same_rows_with_and_without_pushdown() {
     assert!(2 * with_rows > asked, "only {with_rows} of {asked} statements have rows");
 }
 
+#[test]
+fn the_two_zeros_are_a_tie_in_an_order() {
+    let seed = harness::seed("zeros");
+    let random = &mut Random::new(seed);
+    let places: Vec<SpanSet> = (0..PLACES).map(|at| place(random, at)).collect();
+    let engine = wait(indexed(&places));
+    let cluster = wait(TestCluster::start(places[..2].to_vec(), places[2..].to_vec()));
+    let zeros = "SELECT span_id FROM spans WHERE \"span.double\" = 0";
+    let all = wait(rows(&*engine, zeros));
+    for engine in [&*engine as &dyn SqlService, cluster.sql()] {
+        for (direction, count) in [("ASC", 1), ("DESC", 1), ("ASC", 20), ("DESC", 20)] {
+            let first =
+                format!("{zeros} ORDER BY \"span.double\" {direction}, span_id LIMIT {count}");
+            let what = format!("SKEIN_TEST_SEED={seed}");
+            assert_rows(&what, &first, &wait(rows(engine, &first)), all[..count].to_vec());
+        }
+    }
+}
+
 /// Returns the number of rows of a statement, and its counters.
 async fn cost(engine: &dyn SqlService, statement: &str) -> (usize, ScanStats) {
     let prepared = engine.prepare(&TenantId::single(), statement).await.unwrap();
@@ -364,6 +386,10 @@ fn orders_and_rare_values_leave_most_row_groups_unread() {
         for (statement, rows) in [
             ("SELECT trace_id FROM spans ORDER BY duration_nanos DESC LIMIT 5", 5),
             ("SELECT duration_nanos / 1e6 AS ms FROM traces ORDER BY ms DESC LIMIT 5", 5),
+            (
+                "SELECT name FROM spans ORDER BY duration_nanos / 1e6 DESC NULLS LAST, name LIMIT 5",
+                5,
+            ),
             ("SELECT name FROM spans WHERE name LIKE '_' ORDER BY start_time DESC LIMIT 5", 5),
         ] {
             let (found, stats) = wait(cost(engine, statement));

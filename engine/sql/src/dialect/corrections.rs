@@ -28,7 +28,7 @@ use datafusion::{
     optimizer::AnalyzerRule,
 };
 
-use super::{array_has, overflow};
+use super::{array_has, overflow, zeros};
 use crate::columns::UTC;
 
 const SECOND_NANOS: i64 = 1_000_000_000;
@@ -45,7 +45,8 @@ impl AnalyzerRule for Corrections {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let mut has_changed = false;
         let plan = plan.transform_up_with_subqueries(|node| {
-            let node = corrected_node(node, corrected)?;
+            let mut node = corrected_node(node, corrected)?;
+            node.transformed |= zeros::correct_node(&mut node.data);
             has_changed |= node.transformed;
             // A replacement may differ in whether it is nullable.
             if has_changed { node.map_data(LogicalPlan::recompute_schema) } else { Ok(node) }
@@ -220,18 +221,21 @@ fn correct(expr: &mut Expr, schema: &DFSchema) -> Result<bool> {
             let kind = expr.get_type(schema)?;
             *expr = cast(replacement, kind);
         }
-        Expr::AggregateFunction(call) => return Ok(correct_aggregate(call, schema)),
+        Expr::AggregateFunction(call) => {
+            let has_new_order = zeros::correct_order(&mut call.params.order_by, schema);
+            return Ok(correct_aggregate(call, schema) || has_new_order);
+        }
         // A subquery without rows is null, even if its column never is. `TRY_CAST` is always nullable.
         Expr::ScalarSubquery(_) => {
             let kind = expr.get_type(schema)?;
             wrap(expr, |subquery| try_cast(subquery, kind));
         }
-        // An offset of 0 means the current row, even if it is null.
-        Expr::WindowFunction(call)
-            if matches!(call.fun.name(), "lag" | "lead")
-                && call.params.args.get(1) == Some(&lit(0_i64)) =>
-        {
-            return Ok(call.params.null_treatment.take().is_some());
+        Expr::WindowFunction(call) => {
+            // An offset of 0 means the current row, even if it is null.
+            let keeps_nulls = matches!(call.fun.name(), "lag" | "lead")
+                && call.params.args.get(1) == Some(&lit(0_i64))
+                && call.params.null_treatment.take().is_some();
+            return Ok(zeros::correct_window(&mut call.params, schema) || keeps_nulls);
         }
         _ => return Ok(false),
     }

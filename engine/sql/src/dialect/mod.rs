@@ -24,6 +24,7 @@
 //! | `time_formats` | the formats of `to_char()` and `strftime()` |
 //! | `template` | building expressions from SQL text, with a limit on copies |
 //! | `corrections` | changes to the plan, for forms whose meaning depends on types |
+//! | `zeros` | `-0.0` in the keys of sorts and windows |
 //! | `subqueries` | changes to the plan, for subqueries that DataFusion refuses or gets wrong |
 //! | `overflow`, `checked_sum` | integer arithmetic that fails instead of wrapping around |
 //! | `scalars`, `series`, `time_zones` | functions that cannot be translated to others |
@@ -56,6 +57,7 @@ mod time_zones;
 mod tuples;
 mod using;
 mod windows;
+mod zeros;
 
 use std::sync::{Arc, LazyLock};
 

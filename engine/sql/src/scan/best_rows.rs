@@ -266,12 +266,15 @@ fn only_rises(key: &Arc<dyn PhysicalExpr>) -> bool {
         return *cast.cast_type() == DataType::Float64 && only_rises(cast.expr());
     }
     let Some(binary) = key.downcast_ref::<BinaryExpr>() else { return key.is::<Column>() };
-    let is_positive = match binary.right().downcast_ref::<Literal>().map(Literal::value) {
+    let constant = binary.right().downcast_ref::<Literal>().map(Literal::value);
+    let is_positive = match constant {
         Some(ScalarValue::Int64(Some(number))) => *number > 0,
         Some(ScalarValue::Float64(Some(number))) => *number > 0.0,
         _ => false,
     };
-    *binary.op() == Operator::Divide && is_positive && only_rises(binary.left())
+    // `dialect::zeros` adds zero to float keys.
+    let is_shift = *binary.op() == Operator::Plus && constant == Some(&ScalarValue::from(0.0_f64));
+    (is_shift || *binary.op() == Operator::Divide && is_positive) && only_rises(binary.left())
 }
 
 /// Gives the order of each sort with a limit to the scan below it.
