@@ -64,7 +64,7 @@ const NEW_OBJECTS_BYTES_MAX: usize = 4 << 20;
 /// **Shape**: like its input, one row per group with the keys first and then the results of the
 /// functions. The first step, which groups the rows of one partition, may return a group several
 /// times, since the last step merges them. **Order**: none. **Memory**: all groups, from the pool.
-/// If memory runs out, the first step returns its groups so far.
+/// The first step returns its groups so far if they take an eighth of the pool, or memory runs out.
 #[derive(Debug)]
 pub struct GroupByCodesExec {
     input: Arc<dyn ExecutionPlan>,
