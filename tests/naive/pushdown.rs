@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use futures::TryStreamExt;
 use object_store::memory::InMemory;
 use prost::Message;
@@ -272,8 +273,15 @@ fn condition(random: &mut Random, table: &Table, depth: u32) -> String {
     }
 }
 
-/// Returns a statement, and the same one in which nothing reaches the scan.
-fn statements(random: &mut Random) -> (String, String) {
+struct Statements {
+    pushed: String,
+    /// The same statement, in which nothing reaches the scan.
+    plain: String,
+    /// If there is a time range, a statement that selects the attributes of mixed types in use.
+    of_mixed: Option<String>,
+}
+
+fn statements(random: &mut Random) -> Statements {
     let table = &TABLES[random.index(TABLES.len())];
     let mut conditions = random.list(2, |random| format!("({})", condition(random, table, 2)));
     conditions.push("true".into());
@@ -290,10 +298,22 @@ fn statements(random: &mut Random) -> (String, String) {
         1 => (shown, format!("ORDER BY key {direction}, {} {limit}", table.key)),
         _ => (shown, String::new()),
     };
-    let over = |from: &str| {
-        format!("SELECT {shown} FROM {from} WHERE {} {order}", conditions.join(" AND "))
-    };
-    (over(table.name), over(&format!("(SELECT * FROM {} LIMIT 1000000)", table.name)))
+    let filter = conditions.join(" AND ");
+    let over = |from: &str| format!("SELECT {shown} FROM {from} WHERE {filter} {order}");
+    let pushed = over(table.name);
+    let is_mixed = |column: &&str| column.ends_with(".mixed\"") && pushed.contains(column);
+    let mixed: Vec<&str> = table.texts.iter().copied().filter(is_mixed).collect();
+    let of_mixed = (filter.contains("start_time") && !mixed.is_empty())
+        .then(|| format!("SELECT {} FROM {} WHERE {filter}", mixed.join(", "), table.name));
+    let plain = over(&format!("(SELECT * FROM {} LIMIT 1000000)", table.name));
+    Statements { pushed, plain, of_mixed }
+}
+
+/// Returns true if a column of `statement` has numbers or booleans.
+async fn has_typed_column(engine: &dyn SqlService, statement: &str) -> bool {
+    let schema = engine.prepare(&TenantId::single(), statement).await.unwrap().schema();
+    let mut kinds = schema.fields().iter().map(|field| field.data_type());
+    kinds.any(|kind| kind.is_numeric() || *kind == DataType::Boolean)
 }
 
 /// Returns an engine over one indexed block for each of `places`, each in its own index segment.
@@ -325,11 +345,19 @@ fn fuzz_statements_give_the_same_rows_with_and_without_pushdown() {
     ];
     let (mut asked, mut with_rows) = (0, 0);
     for _ in fuzz_rounds(40) {
-        let ((pushed, plain), (name, engine)) = (statements(random), random.pick(&engines));
+        let Statements { pushed, plain, of_mixed } = statements(random);
+        let (name, engine) = random.pick(&engines);
+        asked += 1;
+        // An attribute has the type of most values in the time range. In a short range that may not
+        // be a string, but `plain` hides its range, so the two statements have different meanings.
+        if of_mixed.is_some_and(|it| wait(has_typed_column(engine, &it))) {
+            println!("not compared, because of its types: {pushed}");
+            continue;
+        }
         let found = wait(rows(engine, &pushed));
         let what = format!("SKEIN_TEST_SEED={seed} {name}");
         assert_rows(&what, &pushed, &found, wait(rows(engine, &plain)));
-        (asked, with_rows) = (asked + 1, with_rows + usize::from(!found.is_empty()));
+        with_rows += usize::from(!found.is_empty());
     }
     assert!(2 * with_rows > asked, "only {with_rows} of {asked} statements have rows");
 }
