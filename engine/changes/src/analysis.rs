@@ -64,13 +64,14 @@ pub async fn changes(source: &dyn Source, window: Window, spans_max: usize) -> R
     let widest = history.widest_window(source, &sample.counts).await?;
     drop(sample);
     // A sample of days is too thin for a fault of the last hours, so each has its own.
-    for (wider, is_old) in [(history.wider_window(), false), (widest, true)] {
-        let Some(wider) = wider else { continue };
+    let wider = history.wider_window(outcome.incidents.iter().any(|it| is_failing(&it.1)));
+    for (wider, is_old) in [(wider, false), (widest.map(|it| (it, old_until(window))), true)] {
+        let Some((wider, until)) = wider else { continue };
         match within_limits(Sample::read(source, wider, window.start_seconds, spans_max / 2).await)?
         {
             Some(sample) => {
-                sampled |=
-                    outcome.add_earlier(&sample, wider, window, is_old)? && sample.share < 1.0;
+                sampled |= outcome.add_earlier(&sample, wider, window, until, is_old)?
+                    && sample.share < 1.0;
             }
             None => history.is_partial = true,
         }
@@ -98,6 +99,10 @@ async fn analyse(
     let mut outcome = Outcome::new(faults, &visits, sample, window, Some(history))?;
     outcome.omitted += unmerged;
     Ok(outcome)
+}
+
+fn is_failing(incident: &Incident) -> bool {
+    incident.kind == IncidentKind::Errors && incident.end.is_none()
 }
 
 fn has_silence(faults: &[Fault]) -> bool {
@@ -160,12 +165,14 @@ impl Outcome {
         Ok(outcome)
     }
 
-    /// Adds the incidents of `wider` that began too early for `window`. Returns whether there are any.
+    /// Adds the incidents of `wider` that began too early for `window`. For ongoing errors, that is
+    /// before `until`. Returns whether there are any.
     fn add_earlier(
         &mut self,
         sample: &Sample,
         wider: Window,
         window: Window,
+        until: u32,
         is_old: bool,
     ) -> Result<bool> {
         let forest = Forest::new(&sample.spans);
@@ -180,7 +187,8 @@ impl Outcome {
         let Self { incidents: mut earlier, cascades, .. } =
             Self::new(faults, &visits, sample, wider, None)?;
         earlier.retain(|(_, it)| {
-            it.start < baseline_end(window) && it.end.is_none_or(|end| end > window.start_seconds)
+            it.start < if is_failing(it) { until } else { baseline_end(window) }
+                && it.end.is_none_or(|end| end > window.start_seconds)
         });
         if is_old {
             // An old fault must not hide that it has just got worse.

@@ -70,6 +70,11 @@ pub(crate) fn baseline_end(window: Window) -> u32 {
     window.start_seconds + window.end_seconds.saturating_sub(window.start_seconds) / 5
 }
 
+/// A weak fault that starts before this time may need more healthy time than the window has.
+fn weak_baseline_end(window: Window) -> u32 {
+    window.start_seconds + window.end_seconds.saturating_sub(window.start_seconds) / 2
+}
+
 pub(crate) struct History {
     window: Window,
     /// The counts of the preceding hours and of the window.
@@ -78,6 +83,8 @@ pub(crate) struct History {
     past: Range<usize>,
     /// The operations that got worse before the window, and had not recovered by its start.
     suspects: Vec<Candidate>,
+    /// The operations that began to fail between [`baseline_end`] and [`weak_baseline_end`].
+    late_suspects: Vec<Candidate>,
     /// The counts of earlier days, each with its distance in seconds.
     seasons: Vec<(u32, Counts)>,
     /// Whether a read has hit a query limit.
@@ -104,13 +111,16 @@ impl History {
         let counts = within_limits(Counts::in_steps(source, steps).await)?;
         let is_partial = counts.is_none();
         let mut counts = counts.unwrap_or(Counts { steps, operations: BTreeMap::new() });
-        let (past, mut suspects) = (counts.filled(), Vec::new());
+        let (past, mut suspects, mut late_suspects) = (counts.filled(), Vec::new(), Vec::new());
         if !past.is_empty() {
             counts.append(present);
-            suspects = counts.coarse_candidates();
-            suspects.retain(|candidate| is_suspect(candidate, window));
+            (suspects, late_suspects) =
+                counts.coarse_candidates().into_iter().partition(|it| is_suspect(it, window));
+            late_suspects.retain(|it| is_late_suspect(it, window));
         }
-        let mut history = Self { window, counts, past, suspects, seasons: Vec::new(), is_partial };
+        let seasons = Vec::new();
+        let mut history =
+            Self { window, counts, past, suspects, late_suspects, seasons, is_partial };
         if history.has_slow_suspects() {
             history.read_seasons(source).await?;
         }
@@ -143,9 +153,13 @@ impl History {
         Ok(())
     }
 
-    /// Returns a window with healthy time before the faults that began too early, if there are any.
-    pub(crate) fn wider_window(&self) -> Option<Window> {
-        self.window_before(&self.suspects, &self.counts)
+    /// Returns a window with healthy time before the faults that began too early, if there are any,
+    /// and the time before which they began. If the window alone shows no ongoing errors, weak ones
+    /// of its first half count too.
+    pub(crate) fn wider_window(&self, shows_errors: bool) -> Option<(Window, u32)> {
+        let late = if shows_errors { &[][..] } else { &self.late_suspects[..] };
+        let until = if late.is_empty() { baseline_end } else { weak_baseline_end }(self.window);
+        Some((self.window_before(self.suspects.iter().chain(late), &self.counts)?, until))
     }
 
     /// Returns a window with healthy time before the old faults, if there are any. Errors: those of
@@ -195,8 +209,12 @@ impl History {
         Ok(self.window_before(&suspects, &counts))
     }
 
-    fn window_before(&self, suspects: &[Candidate], counts: &Counts) -> Option<Window> {
-        let unusual = suspects.iter().filter(|suspect| !self.is_daily_load(suspect));
+    fn window_before<'a>(
+        &self,
+        suspects: impl IntoIterator<Item = &'a Candidate>,
+        counts: &Counts,
+    ) -> Option<Window> {
+        let unusual = suspects.into_iter().filter(|suspect| !self.is_daily_load(suspect));
         let start = unusual.map(|it| it.episode.period.earliest).min_by(f64::total_cmp)?;
         // A fault that grows began before it showed in the counts.
         let from = start - 2.0 * (f64::from(self.window.end_seconds) - start);
@@ -262,6 +280,13 @@ fn is_suspect(candidate: &Candidate, window: Window) -> bool {
     episode.period.earliest < f64::from(baseline_end(window))
         && episode.period.end.is_none_or(|end| end > f64::from(window.start_seconds))
         && (candidate.slow_nanos.is_none() || is_large)
+}
+
+fn is_late_suspect(candidate: &Candidate, window: Window) -> bool {
+    let period = &candidate.episode.period;
+    candidate.slow_nanos.is_none()
+        && period.end.is_none()
+        && period.earliest < f64::from(weak_baseline_end(window))
 }
 
 /// Returns the spans whose rate a finding is about. History never excuses a service that is silent

@@ -157,8 +157,8 @@ fn an_outage_has_its_reason_its_impact_and_its_chart() {
 fn a_sliding_window_sees_one_fault_until_it_ends() {
     let few = [Event::SlowDatabase, Event::SlowNode, Event::HalfThenAllRefused];
     // History does not show a stuck partition, which the rule follows itself. A leak needs hours.
-    let cases =
-        cases(if seeds_per_event() > 1 { &FAULTS[..FAULTS.len() - 2] } else { &few[..] }, 1);
+    let events = if seeds_per_event() > 1 { &FAULTS[..FAULTS.len() - 2] } else { &few[..] };
+    let cases = cases(events, seeds_per_event());
     let mut wrong = 0;
     for &(event, seed) in &cases {
         let (mut platform, mut store) =
@@ -183,7 +183,25 @@ fn a_sliding_window_sees_one_fault_until_it_ends() {
         }
         wrong += usize::from(!is_right);
     }
-    assert!(wrong * 10 <= cases.len(), "{wrong} of {}", cases.len());
+    println!("{wrong} of {} faults were not seen as one", cases.len());
+    assert!(wrong * 10 <= cases.len());
+}
+
+/// The 200 healthy seconds of the window are too few to show that the errors are new.
+#[test]
+fn weak_errors_stay_an_incident_while_their_start_moves_through_the_window() {
+    for (event, seed) in [(Event::FailingCanary, 1151), (Event::FailingPod, 1053)] {
+        let (mut platform, mut store) =
+            (Platform::new(seed, event, 1200.0..2400.0), Store::default());
+        platform.run(0.0..1900.0, RATE, &mut store);
+        let changes = store.changes(ZERO + 1000..ZERO + 1900, SPANS_MAX);
+        assert!(
+            matches!(&changes.incidents[..], [only] if only.end.is_none()),
+            "seed {seed}: {}\n{}",
+            platform.describe(),
+            explain(&changes)
+        );
+    }
 }
 
 #[test]
