@@ -156,7 +156,8 @@ fn no_violation() {
 #[test]
 fn a_seed_replays_the_same_store_requests() {
     let first = chosen_seed().unwrap_or(0);
-    for seed in (0..sample_or_all(1, 10)).map(|it| first.wrapping_add(it)) {
+    let (seeds, mut compared) = (sample_or_all(1, 10), 0);
+    for seed in (0..seeds).map(|it| first.wrapping_add(it)) {
         let run = || {
             Run { seed, days: 0, records_requests: true }.run().unwrap_or_else(|it| panic!("{it}"))
         };
@@ -168,6 +169,9 @@ fn a_seed_replays_the_same_store_requests() {
                 one[at], other[at]
             );
         }
-        assert!(one.len() == other.len() && one.len() > 1000, "seed {seed}");
+        assert_eq!(one.len(), other.len(), "seed {seed}");
+        compared += one.len() as u64;
     }
+    // A single seed may send no spans, and then has few requests.
+    assert!(compared > 1000 * seeds, "only {compared} requests were compared");
 }
