@@ -275,7 +275,7 @@ fn condition(random: &mut Random, table: &Table, depth: u32) -> String {
 
 struct Statements {
     pushed: String,
-    /// The same statement, in which nothing reaches the scan.
+    /// The same statement over a subquery with `LIMIT`, which prevents pushdown.
     plain: String,
     /// If there is a time range, a statement that selects the attributes of mixed types in use.
     of_mixed: Option<String>,

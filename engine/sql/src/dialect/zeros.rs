@@ -2,7 +2,8 @@
 //!
 //! DataFusion sorts `-0.0` first, but a sort with a limit drops rows by a comparison. Its result
 //! would depend on the order in which rows arrive. So a float key becomes `key + 0.0`, which is
-//! never `-0.0`. The values that a statement returns keep their sign.
+//! never `-0.0`. The values that a statement returns keep their sign. The last key of a sort stays,
+//! because a tie there allows any order. Dictionaries and lists of floats are not covered.
 
 use datafusion::{
     common::{DFSchema, ScalarValue},
