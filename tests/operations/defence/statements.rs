@@ -6,6 +6,7 @@ mod patterns;
 mod planning;
 mod sizes;
 mod stored_text;
+mod timeouts;
 mod wide_rows;
 
 use serde_json::{Value, json};

@@ -22,7 +22,7 @@ use skein_base::memory::Reservation;
 use super::{
     Plan,
     expressions::{Copies, NARROW_ROW_BYTES},
-    node::{SharedState, around, cut, gathered, inspected, map_inputs, own_context},
+    node::{SharedState, around, cut, gathered, inspected, map_inputs, own_context, yielding},
 };
 use crate::{
     sandbox::most_items,
@@ -99,7 +99,11 @@ pub(super) fn join(node: Plan) -> Result<Plan> {
                 memory.widest[side] = memory.widest[side].max(widest + constants);
                 memory.reserve_pairs(rows * partitions)
             });
-            Ok(if side == 0 || is_by_hash { batches } else { with_rows_max(batches, rows) })
+            if side == 0 {
+                return Ok(batches);
+            }
+            // A join whose condition rejects every pair returns no batch, so only its input can pause it.
+            Ok(yielding(if is_by_hash { batches } else { with_rows_max(batches, rows) }))
         }))
     })?;
     Ok(around(node, move |node, partition, context| {
