@@ -275,7 +275,8 @@ fn condition(random: &mut Random, table: &Table, depth: u32) -> String {
 
 struct Statements {
     pushed: String,
-    /// The same statement over a subquery with `LIMIT`, which prevents pushdown.
+    /// The reference statement. It reads from a subquery with `LIMIT`, so no filter or sort is
+    /// pushed down to the scan.
     plain: String,
     /// If there is a time range, a statement that selects the attributes of mixed types in use.
     of_mixed: Option<String>,
