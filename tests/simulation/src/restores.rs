@@ -91,16 +91,21 @@ impl Simulation {
         }
     }
 
-    /// Gives the process settings that retain less than the model's.
+    /// Works like [`Self::reload_with_mistake`], and sometimes restarts the process.
     pub fn make_mistake(&mut self, wrong: Policy) {
+        self.reload_with_mistake(wrong);
+        if self.random.one_in(2) {
+            self.restart(0);
+        }
+    }
+
+    /// Gives the running process settings that retain less than the model's.
+    pub fn reload_with_mistake(&mut self, wrong: Policy) {
         self.repair();
         self.mistake = Some(self.starts);
         self.tenant_mut().has_wrong_settings = true;
         let (tenant, wrong) = (self.tenant().id.clone(), wrong.overrides(self.merges));
         self.settings.overrides.0.lock().insert(tenant, wrong);
-        if self.random.one_in(2) {
-            self.restart(0);
-        }
     }
 
     /// Corrects the settings within the grace period, and restores from the store's own files.

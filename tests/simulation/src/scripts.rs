@@ -117,11 +117,13 @@ pub enum Script {
     ArchivedSegmentOfNewPatch,
     /// Like `ArchivedSegmentOfNewPatch`, but the meta of the patch was never written.
     ArchivedSegmentOfPatchWithoutMeta,
+    /// Wrong settings expire a masked block before its mask ends. Then the block is restored.
+    MaskEndsInGracePeriod,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -164,6 +166,7 @@ impl Script {
         Self::PartlyDeletedBlockInGracePeriod,
         Self::ArchivedSegmentOfNewPatch,
         Self::ArchivedSegmentOfPatchWithoutMeta,
+        Self::MaskEndsInGracePeriod,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -279,6 +282,7 @@ impl Script {
             Self::ArchivedObjects => take(world, &[send, Index, hours(30), ArchiveObjects]),
             Self::ArchivedSegmentOfNewPatch => archive_segment_of_patch(world, true),
             Self::ArchivedSegmentOfPatchWithoutMeta => archive_segment_of_patch(world, false),
+            Self::MaskEndsInGracePeriod => end_mask_in_grace_period(world),
             Self::UnreadableBlock => {
                 take(world, &[send, Flush]);
                 let (path, data) =
@@ -556,6 +560,22 @@ fn cancel_after_late_spans(world: &mut Simulation, has_mask: bool) {
     take(world, &[Cancel, EndFaults, Pass(Nanos(HOUR)), Index]);
     assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
     assert!(world.manifest().unwrap().counts_downsampled());
+}
+
+fn end_mask_in_grace_period(world: &mut Simulation) {
+    use Step::*;
+    send_new_user(world);
+    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
+    // The mask deletes the originals, but cannot take its last step.
+    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @deletions/erased/"));
+    take(world, &[Index, mask, Index, Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
+    world.reload_with_mistake(Policy { retention: HOUR, errors: None, sample: None, max_bytes: 0 });
+    world.take(Pass(Nanos(HOUR)));
+    assert!(world.tenant().erased.is_empty());
+    world.bucket.state().failing_requests = None;
+    world.take(Pass(Nanos(HOUR)));
+    assert_eq!(world.tenant().erased.len(), 1);
+    take(world, &[UndoMistake, Index, Pass(Nanos(HOUR))]);
 }
 
 fn undo_mask_beside_weights(world: &mut Simulation) {

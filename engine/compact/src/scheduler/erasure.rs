@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{FutureExt, StreamExt, stream};
 use skein_base::{
     clock::format_rfc3339,
     error::{ErrorKind, Result},
@@ -50,10 +51,12 @@ use super::{
 };
 use crate::{
     backoff::Retry,
+    ids::read_trace_ids,
     jobs::{blocks_with_traces, next_cleaning},
     retention::{Step, is_past, is_stray},
 };
 
+const BLOCKS_AT_ONCE: usize = 16;
 /// The longest wait before the next attempt. Each attempt makes all ingesters write small blocks.
 const RETRY_MAX: Duration = Duration::from_secs(600);
 /// The most obstacles that a receipt names. One more sentence counts the others.
@@ -516,12 +519,15 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
     {
         let (segments, mut lowest) = (pass.segments(), BTreeMap::new());
         let asked: Vec<u64> = traces.iter().map(|&id| trace_hash(id)).collect();
+        let mut holders = marked_holders(pass, deletion).await?;
         for (hash, serial) in
             holders_of_hashes(&segments, pass.id, &manifest.segments, &asked).await?
         {
             let Some(segment) = manifest.segment_of(serial) else { continue };
             let blocks = segments.blocks(pass.id, segment).await?;
-            let own = blocks.by_serial(serial).map_or(0, |it| it.meta.compaction_level);
+            holders.push((hash, blocks.by_serial(serial).map_or(0, |it| it.meta.compaction_level)));
+        }
+        for (hash, own) in holders {
             let level = lowest.entry(hash).or_insert(u8::MAX);
             *level = u8::try_from(own).unwrap_or(u8::MAX).min(*level);
         }
@@ -534,6 +540,36 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
         times: Some(deletion.times.clone()),
         next_serial: view.manifest.as_ref().map_or(0, |it| it.next_serial),
     })
+}
+
+/// Returns the [`trace_hash`] of each masked trace in a block that is marked for deletion, with the compaction
+/// level of that block. The originals are gone when a mask ends, so these are masked copies, and a restore
+/// may need them. Cost: the index of each marked block within the times of the mask.
+async fn marked_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, u32)>> {
+    let (view, mut reads) = (pass.view(), Vec::new());
+    for meta in view.blocklist.compacted().iter().map(|it| &it.meta) {
+        let seconds = Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano);
+        if meta.tempo.is_none()
+            && meta.parts.is_empty()
+            && mask.times.overlaps(&seconds)
+            && !mask.receipt.replaced_blocks.contains(&meta.id)
+        {
+            let (level, ids) =
+                (meta.compaction_level, read_trace_ids(pass.parts.store.clone(), meta.clone()));
+            reads.push(async move { (level, ids.await) }.boxed());
+        }
+    }
+    let (mut reads, mut holders) = (stream::iter(reads).buffered(BLOCKS_AT_ONCE), Vec::new());
+    while let Some((level, ids)) = reads.next().await {
+        let ids = match ids {
+            // No restore can read such a block either.
+            Err(error) if error.is_damage() || error.kind() == ErrorKind::NotFound => continue,
+            ids => ids?,
+        };
+        holders
+            .extend(ids.into_iter().filter(|&id| mask.has(id)).map(|id| (trace_hash(id), level)));
+    }
+    Ok(holders)
 }
 
 /// Returns true if the blocks and segments are deleted, and no job can still need the folders.
