@@ -12,6 +12,7 @@
 //! | `mcp` | an MCP client lists and calls everything; filtered and compared traces |
 //! | `rules` | alerts reach an Alertmanager and a webhook, and series a Prometheus; they outlast kills and broken files; `skein rules test` agrees |
 //! | `sql` | SQL over HTTP: forms, limits, tenants, and statements that try to do damage |
+//! | `sql_functions` | `SHOW FUNCTIONS` is complete; wrong arguments are the error of the statement |
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
 //! | `sql_types` | an attribute with values of several types is the same live, flushed and indexed |
 //! | `streaming` | parts of answers over gRPC, also to a Python client made from the project's own `.proto` |
@@ -30,6 +31,7 @@ pub mod mcp;
 pub mod partial_cache;
 pub mod rules;
 pub mod sql;
+pub mod sql_functions;
 pub mod sql_truth;
 pub mod sql_types;
 pub mod streaming;

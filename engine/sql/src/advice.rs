@@ -33,6 +33,7 @@ pub(super) fn advice(text: &str) -> Option<String> {
         .or_else(|| wrong_arguments(text))
         .or_else(|| refused_types(text))
         .or_else(|| wrong_step(text))
+        .or_else(|| wrong_position(text).map(str::to_owned))
         .or_else(|| wrong_operands(text).map(str::to_owned))
 }
 
@@ -84,6 +85,12 @@ fn wrong_step(text: &str) -> Option<String> {
         "date_trunc does not support '{step}'. It truncates to a unit such as 'minute', 'hour' or \
          'day': for other intervals, use date_bin(INTERVAL '{interval}', start_time)"
     ))
+}
+
+/// Returns the message for the aggregate `nth_value(x, 0)`. DataFusion reports this as its own bug.
+fn wrong_position(text: &str) -> Option<&'static str> {
+    text.contains("Nth value indices are 1 based")
+        .then_some("nth_value() has no position 0: use 1 for the first value, or -1 for the last")
 }
 
 fn wrong_operands(text: &str) -> Option<&'static str> {

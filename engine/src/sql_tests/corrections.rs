@@ -53,6 +53,11 @@ const CORRECTED: &[(&str, &str, &str)] = &[
     ("json.rs", r#"'{"a": 1}' ->> '$.a'"#, "1"),
     ("durations.rs", "DATE '2025-11-01' + INTERVAL '5 hours'", "2025-11-01T05:00:00"),
     ("durations.rs", "extract(epoch FROM 1.5 * INTERVAL '1 minute')", "90.0"),
+    (
+        "show_functions.rs",
+        "SHOW FUNCTIONS LIKE 'pi'",
+        "pi    SCALAR Returns an approximate value of π. pi()",
+    ),
     ("time_formats.rs", "to_char(DATE '2025-11-01', 'YYYY')", "2025"),
     (
         "time_zones.rs",
@@ -174,16 +179,21 @@ const UNBOUNDED: &[(&str, &str)] = &[
 
 const POOL_BYTES: usize = 1 << 20;
 
+/// Returns the whole statement of a case.
+fn statement_of(query: &str) -> String {
+    if query.starts_with("SHOW ") { query.to_owned() } else { format!("{TABLES} SELECT {query}") }
+}
+
 async fn of_datafusion(query: &str, pool_bytes: usize) -> Option<Vec<RecordBatch>> {
     let runtime = RuntimeEnvBuilder::new().with_memory_limit(pool_bytes, 1.0).build_arc().unwrap();
-    let config = SessionConfig::new().with_target_partitions(1);
+    let config = SessionConfig::new().with_target_partitions(1).with_information_schema(true);
     let session = SessionContext::new_with_config_rt(config, runtime);
-    session.sql(&format!("{TABLES} SELECT {query}")).await.ok()?.collect().await.ok()
+    session.sql(&statement_of(query)).await.ok()?.collect().await.ok()
 }
 
 /// Returns the rows of Skein and those of DataFusion. None stands for an error.
 async fn both(engine: &Engine, query: &str) -> [Option<String>; 2] {
-    let ours = rows(engine, &format!("{TABLES} SELECT {query}")).await.ok();
+    let ours = rows(engine, &statement_of(query)).await.ok();
     let theirs = of_datafusion(query, 1 << 30).await.map(|batches| lines_of(&batches));
     [ours, theirs].map(|rows| rows.map(|rows| rows.join("; ")))
 }

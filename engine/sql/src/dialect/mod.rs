@@ -22,6 +22,7 @@
 //! | `durations` | durations multiplied or divided by numbers, or added to dates |
 //! | `json` | JSON operators and paths |
 //! | `time_formats` | the formats of `to_char()` and `strftime()` |
+//! | `show_functions` | the query behind `SHOW FUNCTIONS` |
 //! | `template` | building expressions from SQL text, with a limit on copies |
 //! | `corrections` | changes to the plan, for forms whose meaning depends on types |
 //! | `zeros` | `-0.0` in the keys of sorts and windows |
@@ -50,6 +51,7 @@ mod percentiles;
 mod reuse;
 mod scalars;
 mod series;
+mod show_functions;
 mod subqueries;
 mod template;
 mod time_formats;
@@ -100,6 +102,7 @@ pub(crate) fn translate(statement: &mut Statement) -> Result<()> {
         Statement::Statement(statement) => &mut **statement,
         _ => return Ok(()),
     };
+    show_functions::translate(statement)?;
     let mut outcome = Ok(());
     let mut templates = template::Templates::default();
     walk::change_queries(statement, &mut |query| {
