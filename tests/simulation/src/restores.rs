@@ -27,6 +27,8 @@ pub enum Recovery {
     Copy,
     /// `skein restore --from` into the empty store.
     Restore,
+    /// Like `Restore`, after an interrupted run that has copied one block.
+    ResumedRestore,
 }
 
 pub struct Backup {
@@ -53,7 +55,7 @@ impl Simulation {
         let left_out: &[&str] = match how {
             Recovery::Snapshot => &[],
             Recovery::Copy => &[MARK, "@catalog/roots/", "@catalog/periods/"],
-            Recovery::Restore => &[MARK],
+            Recovery::Restore | Recovery::ResumedRestore => &[MARK],
         };
         objects.retain(|path, _| !left_out.iter().any(|part| path.contains(part)));
         if how == Recovery::Copy {
@@ -61,7 +63,13 @@ impl Simulation {
         }
         self.kill(0);
         self.bucket.state().objects.clear();
-        for (path, object) in objects.iter().filter(|_| how != Recovery::Restore) {
+        let first_block = objects.keys().find_map(|path| path.strip_suffix("/meta.json"));
+        let is_present = |path: &str| match how {
+            Recovery::Snapshot | Recovery::Copy => true,
+            Recovery::Restore => false,
+            Recovery::ResumedRestore => first_block.is_some_and(|block| path.starts_with(block)),
+        };
+        for (path, object) in objects.iter().filter(|(path, _)| is_present(path)) {
             self.bucket.set(path, object.bytes.clone());
         }
         let (now, mut has_old_patch) = (self.now(), false);
@@ -80,7 +88,10 @@ impl Simulation {
         }
         self.disturb();
         self.restart(0);
-        if how == Recovery::Restore {
+        if how == Recovery::ResumedRestore {
+            self.pass(11 * MINUTE);
+        }
+        if matches!(how, Recovery::Restore | Recovery::ResumedRestore) {
             self.end_faults();
             let focus = self.focus;
             for at in 0..self.tenants.len() {

@@ -19,6 +19,7 @@ use crate::{
     erasing::Erasure,
     mishaps::GRACE_SECONDS,
     model::{Policy, SMALL_PATCH_SPANS, Span, Tenant, Trace},
+    restores::Recovery,
     spans::{has_text, otlp_span},
     steps::{Nanos, Step},
     store::Refusal,
@@ -119,11 +120,13 @@ pub enum Script {
     ArchivedSegmentOfPatchWithoutMeta,
     /// Wrong settings expire a masked block before its mask ends. Then the block is restored.
     MaskEndsInGracePeriod,
+    /// The first block of an interrupted restore is downsampled before the restore is resumed.
+    DownsampledBeforeResumedRestore,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 44] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -167,6 +170,7 @@ impl Script {
         Self::ArchivedSegmentOfNewPatch,
         Self::ArchivedSegmentOfPatchWithoutMeta,
         Self::MaskEndsInGracePeriod,
+        Self::DownsampledBeforeResumedRestore,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -196,6 +200,10 @@ impl Script {
                     UndoMistake,
                 ],
             ),
+            Self::DownsampledBeforeResumedRestore => {
+                take(world, &[send, hours(8), SendLate(Late::Any), Index, BackUp, PassRetention]);
+                take(world, &[ReplaceStore(Recovery::ResumedRestore), hours(2)]);
+            }
             Self::MoveWithErasures => {
                 take(
                     world,

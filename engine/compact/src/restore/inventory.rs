@@ -71,8 +71,11 @@ pub(super) struct Index {
     pub(super) corrupt: BTreeSet<BlockId>,
     /// The number of spans that were downsampled out of each segment.
     pub(super) downsampled_spans: BTreeMap<BlockId, u64>,
-    /// The blocks that had these spans.
-    pub(super) downsampled_blocks: BTreeSet<BlockId>,
+    /// The blocks that had these spans, each with its segment and the number of its hidden rows.
+    pub(super) downsampled_blocks: BTreeMap<BlockId, (BlockId, u64)>,
+    /// See [`Self::compare_with`].
+    of_backup: BTreeSet<BlockId>,
+    unpatched: BTreeSet<BlockId>,
     /// For a downsampled block without hidden rows, the only segment that counts its spans.
     pub(super) counted_by: BTreeMap<BlockId, BlockId>,
 }
@@ -119,12 +122,37 @@ impl Index {
             let hidden = index.hidden.get(&block.serial).map_or(0, Ranges::count);
             *index.downsampled_spans.entry(segment).or_default() +=
                 block.meta.total_spans.saturating_sub(hidden);
-            index.downsampled_blocks.insert(block.meta.id);
+            index.downsampled_blocks.insert(block.meta.id, (segment, hidden));
             if hidden == 0 && block.origin() == Some(block.serial) {
                 index.counted_by.insert(block.meta.id, segment);
             }
         }
         Ok(Self { manifest, ..index })
+    }
+
+    /// Notes the segments that have downsampled only `live` blocks of the backup, and those of them that
+    /// count rows which the backup has moved to a patch. Compaction makes such segments of the blocks
+    /// that an interrupted restore has copied.
+    pub(super) fn compare_with(&mut self, live: &BTreeMap<BlockId, Block>) {
+        self.of_backup = self.downsampled_blocks.values().map(|(segment, _)| *segment).collect();
+        for (id, (segment, hidden)) in &self.downsampled_blocks {
+            match live.get(id) {
+                Some(saved) if saved.hidden.count() > *hidden => self.unpatched.insert(*segment),
+                Some(_) => continue,
+                None => self.of_backup.remove(segment),
+            };
+        }
+        self.unpatched.retain(|segment| self.of_backup.contains(segment));
+    }
+
+    /// Returns true if `segment` has downsampled only other blocks of the backup than this live one.
+    pub(super) fn lacks(&self, segment: BlockId, block: BlockId) -> bool {
+        self.of_backup.contains(&segment) && !self.downsampled_blocks.contains_key(&block)
+    }
+
+    /// Returns true if `segment` counts rows that the backup has moved to a patch.
+    pub(super) fn is_unpatched(&self, segment: BlockId) -> bool {
+        self.unpatched.contains(&segment)
     }
 
     pub(super) fn block(&self, entry: &IndexedBlock) -> Block {

@@ -54,7 +54,8 @@ impl Index {
                 !segment.downsampled.is_empty()
                     && segment.times.overlaps(&seconds_of(meta))
                     && (meta.downsampled.is_some()
-                        || meta.created_unix_nano <= segment.last_arrival_unix_nano)
+                        || meta.created_unix_nano <= segment.last_arrival_unix_nano
+                        || meta.compaction_level > 0 && self.is_unpatched(segment.id))
             }
         };
         self.segments().iter().filter(is_origin).cloned().collect()

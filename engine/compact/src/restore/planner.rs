@@ -138,6 +138,9 @@ impl<'a> Planner<'a> {
             self.changes.index = survey.target.index.clone();
             self.changes.index.remove_corrupt();
         }
+        if let Some(backup) = &survey.backup {
+            self.changes.index.compare_with(&backup.live);
+        }
         let start = self.changes.index.segments().to_vec();
         let (mut others, mut doubtful, mut suspects) = (Vec::new(), Vec::new(), Vec::new());
         let mut blocks: Vec<&Block> = survey.target.live.values().collect();
@@ -426,7 +429,7 @@ impl<'a> Planner<'a> {
     fn may_have_uncounted_rows(&self, meta: &BlockMeta) -> bool {
         let index = &self.changes.index;
         !self.survey.erasures.undone.is_empty()
-            && !index.downsampled_blocks.contains(&meta.id)
+            && !index.downsampled_blocks.contains_key(&meta.id)
             && !index.origins_of(meta).is_empty()
     }
 
@@ -531,8 +534,11 @@ impl<'a> Planner<'a> {
     /// Returns true if the retention has passed for a block, so that only some of its traces may stay.
     fn may_be_outdated(&self, meta: &BlockMeta) -> bool {
         let (settings, now) = (&self.context.settings, self.context.now());
-        let is_counted =
-            || self.changes.index.origins_of(meta).iter().any(|it| it.counts_downsampled());
+        let (index, is_live) = (&self.changes.index, self.survey.is_live_in_backup(meta.id));
+        let counts = |segment: &Arc<IndexSegment>| {
+            segment.counts_downsampled() && !(is_live && index.lacks(segment.id, meta.id))
+        };
+        let is_counted = || index.origins_of(meta).iter().any(counts);
         !self.context.options.ignores_retention
             && settings.may_change(meta)
             && has_outlived(meta.created_unix_nano, settings.block_retention, now)

@@ -59,7 +59,7 @@ pub(super) struct Survey {
     pub(super) is_kept_list_corrupt: bool,
     pub(super) grace: Option<grace::Record>,
     pub(super) problems: Vec<String>,
-    backup: Option<Arc<Inventory>>,
+    pub(super) backup: Option<Arc<Inventory>>,
 }
 
 impl Survey {
