@@ -12,12 +12,7 @@ use arrow::{
     datatypes::{DataType, Int64Type},
 };
 use datafusion::{
-    common::{
-        DFSchema, Result, ScalarValue,
-        config::ConfigOptions,
-        plan_err,
-        tree_node::{Transformed, TreeNode},
-    },
+    common::{DFSchema, Result, ScalarValue, plan_err},
     execution::{FunctionRegistry, SessionState, SessionStateBuilder},
     logical_expr::{
         ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
@@ -26,8 +21,6 @@ use datafusion::{
         planner::{ExprPlanner, PlannerResult, RawBinaryExpr},
         simplify::{ExprSimplifyResult, SimplifyContext},
     },
-    physical_optimizer::PhysicalOptimizerRule,
-    physical_plan::{ExecutionPlan, coop::CooperativeExec},
     sql::sqlparser::ast::BinaryOperator,
 };
 use skein_base::memory::{Pool, Reservation};
@@ -152,7 +145,7 @@ pub(super) fn sandbox_functions(
     if let Some(planners) = builder.expr_planners() {
         planners.insert(0, Arc::new(ShortOperands));
     }
-    builder.with_physical_optimizer_rule(Arc::new(Yielding))
+    builder
 }
 
 /// Lets `memory` reserve the results of the functions in `state`, a clone of a harmless session.
@@ -171,39 +164,6 @@ pub(super) fn reserve_in(state: &mut SessionState, memory: &FunctionMemory) -> R
 /// Returns true if the function `name` can make large values of small ones.
 pub(super) fn may_grow(name: &str) -> bool {
     GROWING.iter().any(|(growing, _)| *growing == name)
-}
-
-/// Makes nodes that can produce many rows from few input rows pause regularly, so that other tasks
-/// can run on their thread. A statement can only be stopped in such a pause, for example after its
-/// client has left.
-#[derive(Debug)]
-struct Yielding;
-
-impl PhysicalOptimizerRule for Yielding {
-    fn optimize(
-        &self,
-        plan: Arc<dyn ExecutionPlan>,
-        _: &ConfigOptions,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let yielding = |node: Arc<dyn ExecutionPlan>| {
-            if node.children().len() > 1
-                || matches!(node.name(), "UnnestExec" | "RecursiveQueryExec")
-            {
-                Ok(Transformed::yes(Arc::new(CooperativeExec::new(node)) as Arc<dyn ExecutionPlan>))
-            } else {
-                Ok(Transformed::no(node))
-            }
-        };
-        Ok(plan.transform_up(yielding)?.data)
-    }
-
-    fn name(&self) -> &str {
-        "yielding"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
 }
 
 /// A function that refuses arguments for which the result would be too large.

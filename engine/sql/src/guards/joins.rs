@@ -22,7 +22,8 @@ use skein_base::memory::Reservation;
 use super::{
     Plan,
     expressions::{Copies, NARROW_ROW_BYTES},
-    node::{SharedState, around, cut, gathered, inspected, map_inputs, own_context, yielding},
+    node::{SharedState, around, cut, gathered, inspected, map_inputs, own_context},
+    yields::yielding,
 };
 use crate::{
     sandbox::most_items,
@@ -99,11 +100,7 @@ pub(super) fn join(node: Plan) -> Result<Plan> {
                 memory.widest[side] = memory.widest[side].max(widest + constants);
                 memory.reserve_pairs(rows * partitions)
             });
-            if side == 0 {
-                return Ok(batches);
-            }
-            // A join whose condition rejects every pair returns no batch, so only its input can pause it.
-            Ok(yielding(if is_by_hash { batches } else { with_rows_max(batches, rows) }))
+            Ok(if side == 0 || is_by_hash { batches } else { with_rows_max(batches, rows) })
         }))
     })?;
     Ok(around(node, move |node, partition, context| {
@@ -132,7 +129,9 @@ fn copies_of_condition(node: &Plan) -> Copies {
 
 fn with_rows_max(batches: Batches, rows: usize) -> Batches {
     let schema = batches.schema();
-    Box::pin(RecordBatchStreamAdapter::new(schema, in_pieces(batches, rows, RecordBatch::num_rows)))
+    let pieces = in_pieces(batches, rows, RecordBatch::num_rows);
+    // A join whose condition rejects every pair returns no batch, so only its input can yield.
+    yielding(Box::pin(RecordBatchStreamAdapter::new(schema, pieces)))
 }
 
 /// Guards `unnest`, which repeats the other columns for each item of a list.

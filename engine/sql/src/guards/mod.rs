@@ -16,6 +16,7 @@
 //! | `joins` | values that joins and `unnest` repeat; the second copy of a join's smaller side |
 //! | `waiting_rows` | rows that wait in a filter, a sort, a window function or a repartition |
 //! | `windows` | the size of the results of window functions |
+//! | `yields` | the points at which a statement can be cancelled |
 
 mod aggregates;
 mod expressions;
@@ -23,6 +24,7 @@ mod joins;
 mod node;
 mod waiting_rows;
 mod windows;
+mod yields;
 
 use std::sync::Arc;
 
@@ -54,7 +56,7 @@ pub(super) fn guarded(plan: Plan) -> Result<Plan> {
     if plan.name().starts_with("Network") {
         return Ok(plan);
     }
-    let plan = node::map_inputs(plan, |_, input| guarded(input))?;
+    let plan = node::map_inputs(plan, |_, input| guarded(input).map(yields::between_batches))?;
     match plan.name() {
         "ProjectionExec" => Copies::of_computed(&plan)?.guard(plan),
         "SortExec" => waiting_rows::sort(plan),

@@ -102,17 +102,6 @@ pub(super) fn inspected(
     Box::pin(RecordBatchStreamAdapter::new(schema, batches))
 }
 
-/// Yields to the runtime before each batch, so that the statement can be cancelled there.
-/// DataFusion yields only after 128 batches of a source, however much work each one causes.
-pub(super) fn yielding(batches: Batches) -> Batches {
-    let schema = batches.schema();
-    let batches = batches.then(|batch| async {
-        tokio::task::yield_now().await;
-        batch
-    });
-    Box::pin(RecordBatchStreamAdapter::new(schema, batches))
-}
-
 /// Cuts the batches that `node` reads. `weigh` gets a batch and [`batch_bytes_max`], and returns the
 /// bytes that the node makes of the batch. If a single row is too large, its bytes are reserved.
 pub(super) fn cut(
