@@ -7,9 +7,7 @@
 //! | `roles` | the roles that `-target` chooses from |
 //! | [`runtime`] | the threads |
 //! | [`version`] | the version and commit of the binary |
-//! | `allocator` | how much freed memory the process keeps |
 
-mod allocator;
 pub mod process;
 mod roles;
 pub mod runtime;

@@ -8,6 +8,7 @@
 //! | [`conventions`] | OpenTelemetry's semantic conventions |
 //! | [`determinism`] | random ids and blocking work, which a simulation can control |
 //! | [`memory`] | reservations of memory, reused buffers |
+//! | [`allocator`] | how much freed memory the process keeps |
 //! | [`cache`] | a cache in memory that counts hits, misses and evictions |
 //! | [`metrics`] | makes and registers the metrics of the process |
 //! | [`pattern`] | compiles regular expressions within bounded memory |
@@ -16,6 +17,7 @@
 //! | [`text`] | reads text files in the encodings in which people save them |
 //! | [`yaml`] | parses YAML within limits on its size and depth |
 
+pub mod allocator;
 pub mod cache;
 pub mod clock;
 pub mod conventions;

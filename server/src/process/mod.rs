@@ -68,6 +68,7 @@ use memory::MemoryBudgets;
 use overrides::Overrides;
 use prometheus::Registry;
 use skein_base::{
+    allocator,
     clock::{Clock, SystemClock},
     error::Result,
 };
@@ -82,7 +83,6 @@ use tasks::{CommonTasks, Ports, Task, stop_all};
 use user_overrides::UserOverridesStore;
 
 use crate::{
-    allocator,
     roles::{generator, ingester::Ingester, querier::Querier, query_frontend, ruler},
     runtime,
 };

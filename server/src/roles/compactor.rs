@@ -64,7 +64,7 @@ impl Compactor {
     ) -> Result<()> {
         let threads = crate::runtime::compaction()?;
         let segments = parts.catalog.segments(&parts.store);
-        let runner = parts.runner().releasing_with(crate::allocator::release);
+        let runner = parts.runner().releasing_with(skein_base::allocator::release);
         let worker = Worker::new(name, queue, runner, segments, metrics);
         self.tasks.push(Task::spawn_watching("merging", &threads, |stop| async {
             worker.run(stop).await;

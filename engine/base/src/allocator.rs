@@ -9,7 +9,7 @@
 //! So the sizes follow the memory of the process, and near the limit all freed memory is returned.
 
 /// Makes the allocator keep freed memory, as long as the process stays well below `total_bytes`.
-pub(crate) fn keep_within(total_bytes: u64) {
+pub fn keep_within(total_bytes: u64) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     glibc::keep_within(total_bytes);
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
@@ -17,7 +17,7 @@ pub(crate) fn keep_within(total_bytes: u64) {
 }
 
 /// Returns all freed memory to the system.
-pub(crate) fn release() {
+pub fn release() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     glibc::release();
 }
@@ -27,7 +27,7 @@ pub(crate) fn release() {
 mod glibc {
     use std::{fs, thread, time::Duration};
 
-    use skein_base::clock::Stopwatch;
+    use crate::clock::Stopwatch;
 
     /// The largest size from which glibc lets allocations have a mapping of their own. Such a
     /// mapping is returned when it is freed.
