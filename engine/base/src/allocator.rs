@@ -5,8 +5,9 @@
 //! once, and the next allocation costs page faults. This was a quarter of the cost of a query of a
 //! small tenant, and a tenth of the cost of writing a table or of a statement with many groups.
 //!
-//! But each thread's arena keeps its own freed memory, and the container's limit counts all of it.
-//! So the sizes follow the memory of the process, and near the limit all freed memory is returned.
+//! But each arena keeps its own freed memory, and the container's limit counts all of it. So there is one
+//! arena per core instead of eight, the sizes follow the memory per arena, and near the limit all freed
+//! memory is returned.
 
 /// Makes the allocator keep freed memory, as long as the process stays well below `total_bytes`.
 pub fn keep_within(total_bytes: u64) {
@@ -38,9 +39,12 @@ mod glibc {
     const PAUSE_PER_TRIM: u32 = 50;
 
     pub(super) fn keep_within(total_bytes: u64) {
-        let own_mapping_bytes = (total_bytes / 512).min(OWN_MAPPING_BYTES_MAX) as i32;
+        let arenas = thread::available_parallelism().map_or(2, |cores| cores.get().max(2)) as u64;
+        // The free ends of all arenas are at most a sixteenth of the memory.
+        let own_mapping_bytes = (total_bytes / 32 / arenas).min(OWN_MAPPING_BYTES_MAX) as i32;
         // SAFETY: mallopt takes two numbers. If it refuses a value, the default stays.
         unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, arenas as i32);
             libc::mallopt(libc::M_MMAP_THRESHOLD, own_mapping_bytes);
             libc::mallopt(libc::M_TRIM_THRESHOLD, own_mapping_bytes * 2);
             // Each growth of an arena is a system call that stops the page faults of all threads.
