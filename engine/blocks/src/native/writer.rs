@@ -441,7 +441,9 @@ fn attribute_properties(
         builder = plain_text(builder, path.clone());
     }
     if field.is_large {
-        builder = builder.set_column_data_page_size_limit(path.clone(), LARGE_VALUE_PAGE_BYTES);
+        builder = builder
+            .set_column_data_page_size_limit(path.clone(), LARGE_VALUE_PAGE_BYTES)
+            .set_column_compression(path.clone(), zstd(3));
     }
     if distinct > BLOOM_DISTINCT_MIN {
         builder = builder

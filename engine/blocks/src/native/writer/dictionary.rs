@@ -1,4 +1,4 @@
-//! Encodes dictionary columns and columns of small integers, to the same bytes as the Parquet library.
+//! Encodes dictionary columns and columns of small integers as Parquet dictionary chunks.
 //!
 //! The library hashes and compares each string although it has a key, and spends time on each null.
 //! Most columns of a block are sparse dictionaries.
@@ -28,10 +28,13 @@ use parquet::{
 };
 use zstd::bulk::Compressor;
 
-use super::runs::{WIDTH_MAX, write_bits, write_codes};
+use super::runs::{WIDTH_MAX, write_bits, write_bytes, write_codes};
 
 /// Statistics have at most this many bytes of a string.
 const BOUND_BYTES: usize = 64;
+
+/// Codes of at least this many bits get whole bytes. zstd finds repeats and frequent values only in those.
+const WHOLE_BYTES_WIDTH_MIN: usize = 5;
 
 /// Numbers in the form of codes, which are counted in order of first use.
 struct Coded {
@@ -74,9 +77,14 @@ impl Coded {
             let length = page.len() as u32 - 4;
             page[..4].copy_from_slice(&length.to_le_bytes());
         }
-        let width = self.distinct.len().next_power_of_two().ilog2();
-        page.push(width as u8);
-        write_codes(&mut page, &self.codes, width as usize);
+        let width = self.distinct.len().next_power_of_two().ilog2() as usize;
+        if width < WHOLE_BYTES_WIDTH_MIN {
+            page.push(width as u8);
+            write_codes(&mut page, &self.codes, width);
+        } else {
+            page.push(width.next_multiple_of(8) as u8);
+            write_bytes(&mut page, &self.codes, width > 8);
+        }
         page
     }
 }
@@ -266,7 +274,10 @@ mod tests {
         array::{ArrayRef, DictionaryArray, Int32Array, Int64Array},
         record_batch::RecordBatch,
     };
-    use parquet::arrow::ArrowWriter;
+    use parquet::{
+        arrow::{ArrowWriter, arrow_reader::ParquetRecordBatchReader},
+        file::writer::SerializedFileWriter,
+    };
     use skein_testkit::random::Random;
 
     use super::*;
@@ -289,22 +300,38 @@ mod tests {
         let encoded =
             DictionaryEncoder::new(&properties).encode(expected.column_descr_ptr(), &*array);
         let Some((bytes, closed)) = encoded.unwrap() else { return false };
-        let (start, length) = expected.byte_range();
-        assert_eq!(bytes[..], file[start as usize..(start + length) as usize], "{array:?}");
         assert_eq!(closed.metadata.statistics(), expected.statistics());
-        assert_eq!(closed.metadata.uncompressed_size(), expected.uncompressed_size());
+        if Content::of(&*array).unwrap().coded.distinct.len() <= 1 << (WHOLE_BYTES_WIDTH_MIN - 1) {
+            let (start, length) = expected.byte_range();
+            assert_eq!(bytes[..], file[start as usize..(start + length) as usize], "{array:?}");
+            assert_eq!(closed.metadata.uncompressed_size(), expected.uncompressed_size());
+        }
+        let (schema, mut own) =
+            (footer.file_metadata().schema_descr().root_schema_ptr(), Vec::new());
+        let mut writer = SerializedFileWriter::new(&mut own, schema, Arc::new(properties)).unwrap();
+        let mut group = writer.next_row_group().unwrap();
+        group.append_column(&bytes, closed).unwrap();
+        group.close().unwrap();
+        writer.close().unwrap();
+        let read = |file: Vec<u8>| {
+            let mut batches =
+                ParquetRecordBatchReader::try_new(Bytes::from(file), 1 << 17).unwrap();
+            let column = batches.next().unwrap().unwrap().column(0).clone();
+            arrow::compute::cast(&column, &arrow::datatypes::DataType::Utf8).unwrap()
+        };
+        assert_eq!(read(own).as_string::<i32>(), read(file).as_string::<i32>());
         true
     }
 
     #[test]
-    fn chunks_equal_those_of_the_library() {
+    fn chunks_read_as_those_of_the_library() {
         assert!(compare_with_library(Arc::new(Int32Array::from_iter_values(0..65_536)), false));
         let mut random = Random::new(1);
         let texts = (0..600_usize).map(|it| format!("{it}{}", "x".repeat(it % 90)));
         let texts: ArrayRef = Arc::new(StringArray::from_iter_values(texts));
         for _ in 0..200 {
             let rows: usize = random.pick(&[1, 7, 8, 9, 64, 504, 507, 1_500]);
-            let values: Vec<i32> = (0..random.pick(&[1, 2, 3, 256, 600])).collect();
+            let values: Vec<i32> = (0..random.pick(&[1, 2, 3, 16, 17, 256, 600])).collect();
             let (is_nullable, has_runs) = (!random.one_in(3), random.one_in(2));
             let mut keys = vec![Some(random.pick(&values))];
             while keys.len() < rows {

@@ -1,4 +1,4 @@
-//! Writes Parquet's hybrid of repeated and bit-packed runs. The runs are those that the library chooses.
+//! Writes Parquet's hybrid of repeated and bit-packed runs.
 
 use arrow::buffer::BooleanBuffer;
 use skein_spans::otlp::wire::write_varint;
@@ -12,7 +12,20 @@ const FULL_HEADER: u8 = 0x7f;
 /// A word that is read at any bit has at least this many of the following bits.
 const WORD_BITS: usize = 56;
 
-/// Appends `codes`, which must fit `width` bits.
+/// Appends `codes` as one bit-packed run with one or two bytes for each.
+pub(super) fn write_bytes(out: &mut Vec<u8>, codes: &[u16], is_wide: bool) {
+    let groups = codes.len().div_ceil(8);
+    write_varint(out, 2 * groups as u64 + 1);
+    let end = out.len() + groups * if is_wide { 16 } else { 8 };
+    if is_wide {
+        out.extend(codes.iter().flat_map(|code| code.to_le_bytes()));
+    } else {
+        out.extend(codes.iter().map(|&code| code as u8));
+    }
+    out.resize(end, 0);
+}
+
+/// Appends `codes`, which must fit `width` bits, in the runs that the library chooses.
 pub(super) fn write_codes(out: &mut Vec<u8>, codes: &[u16], width: usize) {
     let run =
         |at: usize| (codes[at], codes[at..].iter().take_while(|&&it| it == codes[at]).count());
