@@ -2,6 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | [`attributes`] | the distinct values of each attribute of a row group, from which the others work |
 //! | [`values`] | the hashes of attribute keys and values |
 //! | [`substrings`] | the hashes of substrings of messages and statements, and of linked traces |
 //! | [`columns`] | the attributes that SQL shows as columns |
@@ -11,6 +12,7 @@
 //! | [`tables`] | counts and durations by many dimensions, at several resolutions |
 //! | [`calls`] | counts of calls between services, per row group |
 
+pub mod attributes;
 pub mod calls;
 pub mod columns;
 pub mod names;

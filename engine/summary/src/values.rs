@@ -7,15 +7,13 @@
 use skein_base::error::Result;
 use skein_catalog::segment::VALUE_HASH_BITS;
 use skein_eval::Frame;
-use skein_spans::{
-    read::Typed,
-    schema::{Column, RestScope},
-};
+use skein_spans::schema::{Column, RestScope};
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Static};
 use twox_hash::XxHash64;
 
-use crate::scalars::{
-    Scalar, columns_of, used_entries, visit_column, visit_encoded, visit_intrinsic, visit_rest,
+use crate::{
+    attributes::FrameAttributes,
+    scalars::{Scalar, used_entries, visit_encoded, visit_intrinsic},
 };
 
 /// The number of recent hashes with which a new one is compared, to keep repetitions out of the sort.
@@ -24,7 +22,11 @@ const RECENT_HASHES: usize = 4096;
 /// Appends the distinct hashes of a row group to `out`, ascending. They cover the names of spans,
 /// and the attributes of spans, their resources and their events. `frame` must have all columns.
 /// Errors: `Internal` if it has not, `Data`.
-pub fn add_value_hashes(frame: &Frame, out: &mut Vec<u64>) -> Result<()> {
+pub fn add_value_hashes(
+    frame: &Frame,
+    attributes: &FrameAttributes,
+    out: &mut Vec<u64>,
+) -> Result<()> {
     let (mut hashes, mut recent) = (Vec::new(), vec![u64::MAX; RECENT_HASHES]);
     let mut add = |key: Key, value: Scalar<'_>| {
         if let Some(hash) = key.hash(value)
@@ -35,17 +37,10 @@ pub fn add_value_hashes(frame: &Frame, out: &mut Vec<u64>) -> Result<()> {
     };
     visit_intrinsic(frame.texts(Column::Name)?, |name| add(Key::SPAN_NAME, name));
     for scope in [RestScope::Span, RestScope::Event] {
-        for column in columns_of(frame, scope) {
-            let (key, column) = column?;
-            if !matches!(column, Typed::Bool(_)) {
-                let key = Key::of(key.as_bytes());
-                visit_column(&column, |value| add(key, value));
-            }
-        }
-        visit_rest(frame, scope, |key, message| {
+        for (key, values) in attributes.scope(scope).keys() {
             let key = Key::of(key);
-            visit_encoded(message, |value| add(key, value));
-        })?;
+            values.for_each(|value| value.visit(|value| add(key, value)));
+        }
     }
     let resources = frame.source().resources();
     for id in used_entries(frame.small_ints(Column::Resource)?, resources.len()) {
@@ -161,7 +156,8 @@ mod tests {
         for _ in fuzz_rounds(40) {
             for frame in frames_of(&random_block(&mut random, 100).await).await {
                 let (mut hashes, all) = (Vec::new(), BooleanBuffer::new_set(frame.len()));
-                add_value_hashes(&frame, &mut hashes).unwrap();
+                add_value_hashes(&frame, &FrameAttributes::of(&frame).unwrap(), &mut hashes)
+                    .unwrap();
                 assert!(hashes.is_sorted_by(|a, b| a < b));
                 assert!(hashes.iter().all(|hash| hash >> VALUE_HASH_BITS == 0));
                 for (field, literal) in

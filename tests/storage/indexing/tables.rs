@@ -28,7 +28,10 @@ use skein_spans::{
     schema::ColumnPolicy,
     value::{Value, key_value},
 };
-use skein_testkit::{random::Random, world::new_catalog};
+use skein_testkit::{
+    random::{Random, seed},
+    world::new_catalog,
+};
 use skein_wire::peers::{Logs, Peers, Workers};
 
 use super::{
@@ -195,6 +198,35 @@ fn only_late_spans_are_scanned_and_only_until_they_are_indexed() {
         assert_eq!(compare(&store, &indexer).await, 0, "indexed");
         indexer.pass(2 * DAY).await;
         assert_eq!(compare(&store, &indexer).await, 0, "merged");
+    });
+}
+
+#[test]
+fn tables_that_are_left_out_for_their_size_change_no_answer() {
+    const fn habits<const PERCENT: u8>() -> Habits {
+        let limits = |it: &mut skein_compact::jobs::JobLimits| {
+            let rows_per_span_max = f64::from(PERCENT) / 100.0;
+            it.tables =
+                TableLimits { rows_per_span_max, span_table_fraction: 0.0, ..TableLimits::ALWAYS };
+        };
+        Habits { limits, ..HABITS }
+    }
+    wait(async {
+        let (mut random, mut scanned) = (Random::new(seed()), Vec::new());
+        for habits in [habits::<10>(), habits::<40>(), habits::<120>()] {
+            let (store, indexer) = indexed_with(habits).await;
+            // Late spans make some minutes denser, and the rows of others stale.
+            for id in 2..4 {
+                indexer.clock.advance(HOUR);
+                let first = 1 + random.below(900);
+                write(&indexer, first..first + 10 + random.below(400), id).await;
+                indexer.run_indexing(&tenant()).await;
+            }
+            compare(&store, &indexer).await;
+            indexer.pass(2 * DAY).await;
+            scanned.push(compare(&store, &indexer).await);
+        }
+        assert!(scanned[0] > scanned[2], "{scanned:?}");
     });
 }
 

@@ -30,7 +30,7 @@ use skein_proto::otlp::{
 };
 use skein_source::SourceRef;
 use skein_spans::{TraceId, schema::Column};
-use skein_summary::values::add_value_hashes;
+use skein_summary::{attributes::FrameAttributes, values::add_value_hashes};
 use skein_testkit::{
     faults::{FaultyStore, LastChange},
     random::{Random, fuzz_rounds, seed},
@@ -233,7 +233,8 @@ impl Jobs {
             for part in &segment.traces {
                 traces.push(segments.loaded(&tenant, segment, &part.postings).await.unwrap());
             }
-            add_value_hashes(&frame, &mut values).unwrap();
+            let attributes = FrameAttributes::of(&frame).unwrap();
+            add_value_hashes(&frame, &attributes, &mut values).unwrap();
             values.sort_unstable();
             if let Some(postings) = &segment.values {
                 let hits = segments.find(&tenant, segment, postings, &values).await.unwrap();

@@ -5,9 +5,8 @@ use skein_base::error::{Error, Result};
 use skein_catalog::segment::{Section, SegmentWriter};
 use skein_eval::{Frame, vector::Vector};
 use skein_source::SourceRef;
-use skein_spans::{otlp::wire::KeyValue, schema::Column, value::Value};
+use skein_spans::{schema::Column, value::Value};
 use skein_traceql::FieldRef;
-use twox_hash::XxHash64;
 
 use super::{
     EVENT, INSTRUMENTATION, INTRINSICS, RESOURCE, ROW_SCOPES, SCOPES, SPAN, Types, field_key,
@@ -17,12 +16,10 @@ use super::{
     },
     slots, visit_names,
 };
-use crate::scalars::{
-    Scalar, columns_of, used_entries, visit_column, visit_encoded, visit_intrinsic, visit_pairs,
+use crate::{
+    attributes::{AttributeValue, FrameAttributes},
+    scalars::{Scalar, used_entries, visit_encoded, visit_intrinsic},
 };
-
-/// The most entries of [`NamesBuilder::added`], which then takes about a megabyte.
-const ADDED_MAX: usize = 100_000;
 
 /// Collects the section `names` of an indexing job. Add each block, and then its row groups.
 #[derive(Debug, Default)]
@@ -32,9 +29,6 @@ pub struct NamesBuilder {
     /// The attributes by name, for each of [`SCOPES`].
     attributes: [HashMap<Box<[u8]>, Values>; SCOPES.len()],
     intrinsics: [Values; INTRINSICS.len()],
-    /// Hashes of attributes without a column whose values are listed already. Most of them repeat, and a
-    /// look-up in the sets of thousands of keys misses the CPU cache several times.
-    added: HashSet<u64>,
     names_bytes: usize,
     values_bytes: usize,
     lacks_names: bool,
@@ -88,29 +82,21 @@ impl NamesBuilder {
 
     /// Adds the values of a row group of the last block. `frame` must have all columns. Errors:
     /// `Internal` if it has not, `Data`, `Exhausted`.
-    pub fn add(&mut self, frame: &Frame) -> Result<()> {
+    pub fn add(&mut self, frame: &Frame, own: &FrameAttributes) -> Result<()> {
         let total = &mut self.values_bytes;
         for (rest, scope) in ROW_SCOPES {
             let attributes = &mut self.attributes[place_of(scope)];
-            for column in columns_of(frame, rest) {
-                let (key, column) = column?;
-                if let Some(values) = listed(attributes, key.as_bytes()) {
-                    visit_column(&column, |value| values.add(value, total));
-                }
-            }
-            let (added, seed) = (&mut self.added, place_of(scope) as u64);
-            visit_pairs(frame, rest, |pair| {
-                let hash = XxHash64::oneshot(seed, pair);
-                if !added.contains(&hash)
-                    && let Ok(KeyValue { key, value: Some(message) }) = KeyValue::parse(pair)
-                    && let Some(values) = attributes.get_mut(key)
-                {
-                    values.add_encoded(message, total);
-                    if !values.is_unlisted && added.len() < ADDED_MAX {
-                        added.insert(hash);
+            for (key, own) in own.scope(rest).keys() {
+                let Some(values) = attributes.get_mut(key) else { continue };
+                for value in own {
+                    match value {
+                        AttributeValue::Scalar(_) if values.is_unlisted => break,
+                        AttributeValue::Scalar(value) => values.add(value, total),
+                        AttributeValue::Encoded(message) => values.add_encoded(message, total),
+                        AttributeValue::Missing => {}
                     }
                 }
-            })?;
+            }
         }
         for ((intrinsic, _), values) in INTRINSICS.into_iter().zip(&mut self.intrinsics) {
             if !values.is_unlisted {
@@ -168,14 +154,6 @@ impl NamesBuilder {
 /// Returns the position of a scope in [`SCOPES`].
 fn place_of(scope: &str) -> usize {
     SCOPES.iter().position(|(_, name)| *name == scope).unwrap_or_default()
-}
-
-/// Returns the values of the attribute `name`, if they are still collected.
-fn listed<'a>(
-    attributes: &'a mut HashMap<Box<[u8]>, Values>,
-    name: &[u8],
-) -> Option<&'a mut Values> {
-    attributes.get_mut(name).filter(|values| !values.is_unlisted)
 }
 
 /// Returns the slot of one block. Its times are those of the block's meta.

@@ -57,7 +57,9 @@ impl Sections {
         let totals = Totals { blocks: blocks.len() as u64, spans: 1, ..Totals::default() };
         for block in blocks {
             builder.add_block(self.blocks.len() as u64, &block);
-            frames_of(&block).await.iter().for_each(|frame| builder.add(frame).unwrap());
+            frames_of(&block).await.iter().for_each(|frame| {
+                builder.add(frame, &crate::attributes::FrameAttributes::of(frame).unwrap()).unwrap()
+            });
             self.blocks.push(block);
         }
         let (id, mut out) = self.writer();

@@ -11,11 +11,10 @@ use skein_spans::{
     schema::{Column, RestScope},
 };
 
-use super::{
-    CODE_BITS, FIELDS, KEYS, LINK_CLASS, STATUS_MESSAGE, code_of, field_of, fold, probe_of,
-};
-use crate::scalars::{
-    Scalar, columns_of, used_entries, visit_column, visit_encoded, visit_intrinsic, visit_rest,
+use super::{CODE_BITS, FIELDS, LINK_CLASS, STATUS_MESSAGE, code_of, field_of, fold, probe_of};
+use crate::{
+    attributes::{AttributeValue, FrameAttributes},
+    scalars::{Scalar, used_entries, visit_intrinsic},
 };
 
 /// A row group gets one posting for this many stored bytes. At up to 4.5 bytes each, that is 1.5 %.
@@ -32,8 +31,13 @@ const CLASS_WORDS: usize = (1 << CODE_BITS) / 64;
 
 /// Appends the hashes of a row group that takes `stored_bytes` in its block. `frame` must have all
 /// columns. Errors: `Internal` if it has not, `Data`.
-pub fn add_substring_hashes(frame: &Frame, stored_bytes: u64, out: &mut Vec<u64>) -> Result<()> {
-    let fields = grams_of(frame)?;
+pub fn add_substring_hashes(
+    frame: &Frame,
+    attributes: &FrameAttributes,
+    stored_bytes: u64,
+    out: &mut Vec<u64>,
+) -> Result<()> {
+    let fields = grams_of(frame, attributes)?;
     let mut budget = POSTINGS_MIN.max((stored_bytes / STORED_BYTES_PER_POSTING) as usize);
     out.extend(COVERAGE_HASHES);
     for class in CLASSES {
@@ -53,7 +57,7 @@ pub fn add_substring_hashes(frame: &Frame, stored_bytes: u64, out: &mut Vec<u64>
 }
 
 /// Returns the n-grams of each field, over all scopes.
-fn grams_of(frame: &Frame) -> Result<Vec<Grams>> {
+fn grams_of(frame: &Frame, attributes: &FrameAttributes) -> Result<Vec<Grams>> {
     let bytes_left = Some(TEXT_BYTES_MIN.max(frame.len() * TEXT_BYTES_PER_SPAN));
     let mut fields = vec![Grams { bitmap: Vec::new(), bytes_left }; FIELDS];
     let source = frame.source();
@@ -61,35 +65,21 @@ fn grams_of(frame: &Frame) -> Result<Vec<Grams>> {
         fields[usize::from(STATUS_MESSAGE)].add(text);
     });
     for scope in [RestScope::Span, RestScope::Event] {
-        for column in columns_of(frame, scope) {
-            let (key, column) = column?;
-            if let Some(field) = field_of(key.as_bytes()) {
-                visit_column(&column, |value| fields[usize::from(field)].add(value));
+        for (key, values) in attributes.scope(scope).keys() {
+            if let Some(field) = field_of(key) {
+                values.for_each(|value| fields[usize::from(field)].add_attribute(value));
             }
-        }
-        let is_in_rest = |key: &str| {
-            source.rest_may_have(scope, key) || source.schema().list_column(key).is_some()
-        };
-        if KEYS.into_iter().any(is_in_rest) {
-            visit_rest(frame, scope, |key, message| add_encoded(&mut fields, key, message))?;
         }
     }
     let resources = source.resources();
     for id in used_entries(frame.small_ints(Column::Resource)?, resources.len()) {
         for (key, message) in resources.encoded_attributes(id) {
-            add_encoded(&mut fields, key.as_bytes(), message);
+            if let Some(field) = field_of(key.as_bytes()) {
+                fields[usize::from(field)].add_attribute(AttributeValue::Encoded(message));
+            }
         }
     }
     Ok(fields)
-}
-
-fn add_encoded(fields: &mut [Grams], key: &[u8], message: &[u8]) {
-    let Some(field) = field_of(key) else { return };
-    let grams = &mut fields[usize::from(field)];
-    match AnyValue::parse(message) {
-        Ok(AnyValue::Array(_)) => grams.bytes_left = None,
-        _ => visit_encoded(message, |value| grams.add(value)),
-    }
 }
 
 /// Returns the distinct hashes of the linked traces.
@@ -120,6 +110,17 @@ struct Grams {
 }
 
 impl Grams {
+    fn add_attribute(&mut self, value: AttributeValue<'_>) {
+        match value {
+            AttributeValue::Encoded(it)
+                if matches!(AnyValue::parse(it), Ok(AnyValue::Array(_))) =>
+            {
+                self.bytes_left = None;
+            }
+            _ => value.visit(|value| self.add(value)),
+        }
+    }
+
     fn add(&mut self, value: Scalar<'_>) {
         let Scalar::Text(text) = value else {
             self.bytes_left = None;

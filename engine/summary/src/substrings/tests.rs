@@ -13,7 +13,13 @@ const KEY: &str = "exception.message";
 
 async fn postings_of(span: TestSpan) -> Vec<Posting> {
     let (frames, mut hashes) = (frames_of(&block_of(&[span]).await).await, Vec::new());
-    add_substring_hashes(&frames[0], 0, &mut hashes).unwrap();
+    add_substring_hashes(
+        &frames[0],
+        &crate::attributes::FrameAttributes::of(&frames[0]).unwrap(),
+        0,
+        &mut hashes,
+    )
+    .unwrap();
     hashes.into_iter().map(|hash| Posting { hash, group: 0 }).collect()
 }
 

@@ -23,18 +23,21 @@ use skein_spans::value::Value;
 use super::{
     accumulator::Accumulator,
     chunk::{Chunk, Exemplar, Label, Row, StoredChunk, compressed},
+    density::{ROWS_PER_KEY, Sample, Traffic},
     directory::{DroppedDimension, Member, TableChunk, TableDirectory},
-    extraction::Extraction,
-    layout::{COUNTS_TABLE, DimensionSet, FINE_TABLES, SERVICE, TABLES, is_base},
-    ranges_of, second_of,
+    extraction::{Extraction, rows_starting_in},
+    layout::{
+        COUNTS_TABLE, DimensionSet, FINE_TABLES, SERVICE, SERVICE_MINUTES_TABLE, TABLES, is_base,
+    },
+    ranges_of,
+    reuse::Reuse,
+    second_of,
 };
 
 /// A chunk is written when it has this many rows.
 const CHUNK_ROWS: usize = 1 << 19;
 /// A chunk costs a request and an entry in the directory. This counts as so many rows.
 const ROWS_PER_CHUNK: usize = 100;
-/// A key with its exemplars takes about the space of so many rows.
-const ROWS_PER_KEY: usize = 4;
 /// The fraction of a table's allowance of rows that may go to sparse chunks. Each segment has some at
 /// the ends of its time.
 const SPARSE_FRACTION: f64 = 0.1;
@@ -42,6 +45,13 @@ const SPARSE_FRACTION: f64 = 0.1;
 const FINE_FRACTION: f64 = 0.25;
 /// A table without durations may have this many times the rows of another.
 const COUNTS_FACTOR: f64 = 2.0;
+/// So may the minute table of services. Most dashboards read it, and a row is much cheaper than its spans.
+const SERVICE_MINUTES_FACTOR: f64 = 2.0;
+/// The factor for an hour table whose minutes are stored too. For a few minutes, it would be a copy of them.
+const REDUNDANT_FACTOR: f64 = 0.125;
+/// A table is not counted if it is predicted to have this many times the rows that it may have.
+const HOPELESS_FACTOR: f64 = 1.2;
+const HOUR_SECONDS: u64 = 3_600;
 /// The most ranges in the seconds of a row group.
 pub(super) const GROUP_RANGES_MAX: usize = 4;
 /// The most ranges in which a table lacks rows, or a service lacks a dimension.
@@ -112,21 +122,20 @@ impl TableLimits {
 
 /// Tables that share memory. With one budget, the many rows of fine tables would evict base tables, and
 /// coarse tables, which are rarely used, would always go first.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Budget {
     Fine,
     Base,
     Coarse,
 }
 
-impl Budget {
-    fn of(table: usize) -> Self {
-        match table {
-            _ if FINE_TABLES.contains(&table) => Self::Fine,
-            _ if is_base(table) => Self::Base,
-            _ => Self::Coarse,
-        }
-    }
+/// A chunk whose rows are being added up.
+#[derive(Debug)]
+struct OpenChunk {
+    rows: Accumulator,
+    budget: Budget,
+    /// The value of `additions` at its last use.
+    used: u64,
 }
 
 /// Makes the section `tables`, and the chunks that it names.
@@ -137,8 +146,17 @@ pub struct TablesBuilder {
     custom: Vec<String>,
     memory_bytes: usize,
     directory: TableDirectory,
-    /// By table and time, each with the value of `additions` at its last use.
-    open: BTreeMap<(usize, u64), (Accumulator, u64)>,
+    spans: u64,
+    /// The WALs that the members come from. A row group has the spans of only one.
+    logs: BTreeSet<String>,
+    /// The highest rate in a row group so far.
+    spans_per_second: f64,
+    /// By hour, the tables that are predicted to be too large.
+    hopeless: BTreeMap<u64, [bool; TABLES.len()]>,
+    /// The tables whose chunks are taken from other segments.
+    reused: BTreeSet<usize>,
+    /// By table and time.
+    open: BTreeMap<(usize, u64), OpenChunk>,
     additions: u64,
     /// For each table, the rows that sparse chunks may still have.
     sparse_rows: [f64; TABLES.len()],
@@ -160,6 +178,11 @@ impl TablesBuilder {
             custom: custom.to_vec(),
             memory_bytes: memory_bytes as usize,
             directory: TableDirectory::default(),
+            spans,
+            logs: BTreeSet::new(),
+            spans_per_second: 0.0,
+            hopeless: BTreeMap::new(),
+            reused: BTreeSet::new(),
             open: BTreeMap::new(),
             additions: 0,
             sparse_rows,
@@ -169,57 +192,128 @@ impl TablesBuilder {
 
     /// Declares a member. Each of its visible rows must then be added once, from a frame or from a
     /// chunk. A new member has no `groups` yet, and needs all its frames in order.
-    pub fn add_member(&mut self, serial: u64, member: Member) {
+    pub fn add_member(&mut self, serial: u64, meta: &BlockMeta, member: Member) {
+        self.logs.extend(meta.wal.iter().map(|range| range.log.clone()));
         self.directory.members.insert(serial, member);
     }
 
-    /// Counts `rows` of a row group, if its block is a member. `frame` must be the whole row group,
-    /// with the columns of [`table_needs`](super::table_needs). Errors: `Data`, `Internal`.
-    pub fn add_frame(&mut self, serial: u64, frame: &Frame, rows: &BooleanBuffer) -> Result<()> {
+    /// Declares that chunks of another segment will be added, and takes over its gaps. It must precede all
+    /// frames.
+    pub fn add_reuse(&mut self, reuse: &Reuse) {
+        self.reused.extend(&reuse.tables);
+        (0..TABLES.len()).for_each(|table| self.mark_missing(table, &reuse.missing[table]));
+    }
+
+    /// Counts `rows` of a row group, if its block is a member. If the chunks of its segment are reused,
+    /// counts only what these lack. `frame` must be the whole row group, with the columns of
+    /// [`table_needs`](super::table_needs). Errors: `Data`, `Internal`.
+    pub fn add_frame(
+        &mut self,
+        serial: u64,
+        frame: &Frame,
+        rows: &BooleanBuffer,
+        reuse: Option<&Reuse>,
+    ) -> Result<()> {
         let Some(member) = self.directory.members.get_mut(&serial) else { return Ok(()) };
         let mut spans = Extraction::new(frame, rows)?;
-        let (first, seconds) = (frame.first_row() as u64, spans.seconds());
+        let (first, mut seconds) = (frame.first_row() as u64, spans.seconds());
         if member.groups.last().map_or(0, |(rows, _)| rows.end) == first {
             let rows = first..first + frame.len() as u64;
             member.groups.push((rows, seconds.clone().coarsened(GROUP_RANGES_MAX)));
         }
-        for (number, table) in TABLES.iter().enumerate().filter(|(number, _)| is_base(*number)) {
-            if number == COUNTS_TABLE || table.set == DimensionSet::Custom && self.custom.is_empty()
-            {
+        let (hopeless, all_seconds) = (self.hopeless_for(&mut spans)?, seconds.clone());
+        for base in (0..TABLES.len()).filter(|&it| is_base(it) && it != COUNTS_TABLE) {
+            let set = TABLES[base].set;
+            let wanted =
+                reuse.map_or(all_seconds.clone(), |it| all_seconds.common(&it.recounted[base]));
+            if wanted.is_empty() || set == DimensionSet::Custom && self.custom.is_empty() {
                 continue;
             }
-            let chunk = if table.set == DimensionSet::Service {
-                spans.rows(table.set, TABLES[COUNTS_TABLE].slot_seconds, &self.custom)?
-            } else {
-                spans.rows(table.set, table.slot_seconds, &self.custom)?
+            let mut tables = Vec::new();
+            tables.extend(self.first_table(set, &hopeless, &wanted));
+            if set == DimensionSet::Service {
+                tables.extend(self.first_table(DimensionSet::Counts, &hopeless, &wanted));
+            }
+            let Some(slot_seconds) = tables.iter().map(|&it| TABLES[it].slot_seconds).min() else {
+                continue;
             };
-            match chunk {
-                Some(chunk) if table.set == DimensionSet::Service => {
-                    self.add(number, &chunk)?;
-                    self.add(COUNTS_TABLE, &chunk)?;
-                }
-                Some(chunk) => self.add(number, &chunk)?,
-                None => table.set.tables().for_each(|it| self.mark_missing(it, &seconds)),
+            if wanted != seconds {
+                spans = Extraction::new(frame, &(rows & &rows_starting_in(frame, &wanted)?))?;
+                seconds = wanted;
+            }
+            match spans.rows(set, slot_seconds, &self.custom)? {
+                Some(chunk) => tables.into_iter().try_for_each(|it| self.add(it, &chunk))?,
+                None => set.tables().for_each(|it| self.mark_missing(it, &seconds)),
             }
         }
         Ok(())
     }
 
-    /// Adds one of the [`base_chunks`](TableDirectory::base_chunks) of another segment, without the
-    /// seconds that are [`recounted`](TableDirectory::seconds_to_recount). Errors: `Data`, `Internal`.
-    pub fn add_chunk(&mut self, chunk: StoredChunk, recounted: &Ranges) -> Result<()> {
-        let table = chunk.place.table;
-        self.add(table, &chunk.decode(|second| !recounted.contains(second))?)
+    /// Returns the tables that are predicted to be too large at the time of `spans`.
+    fn hopeless_for(&mut self, spans: &mut Extraction<'_>) -> Result<[bool; TABLES.len()]> {
+        let mut hopeless = [false; TABLES.len()];
+        let Some((second, spans_per_second)) = spans.median_and_rate() else { return Ok(hopeless) };
+        if let Some(&known) = self.hopeless.get(&(second / HOUR_SECONDS)) {
+            return Ok(known);
+        }
+        // A small row group predicts nothing.
+        if (spans.len() as u64) < self.limits.block_spans_min / 6 {
+            return Ok(hopeless);
+        }
+        self.spans_per_second = self.spans_per_second.max(spans_per_second);
+        let spans_per_second = self.spans_per_second * self.logs.len().max(1) as f64;
+        let traffic = Traffic { spans: self.spans as f64, spans_per_second };
+        for base in (0..TABLES.len()).filter(|&it| is_base(it) && it != COUNTS_TABLE) {
+            let set = TABLES[base].set;
+            if set == DimensionSet::Custom && self.custom.is_empty() {
+                continue;
+            }
+            let Some(chunk) = spans.rows(set, HOUR_SECONDS, &self.custom)? else { continue };
+            let sample = Sample::of(&chunk, spans.len());
+            for table in set.tables().chain((base == 0).then_some(COUNTS_TABLE)) {
+                let rows =
+                    sample.rows_per_span(TABLES[table], traffic, self.limits.service_keys_max);
+                // A fine table may also spend its allowance, which counts all spans.
+                let allowance = if FINE_TABLES.contains(&table) {
+                    self.limits.rows_per_span_max * FINE_FRACTION / sample.counted_share()
+                } else {
+                    0.0
+                };
+                hopeless[table] =
+                    rows > HOPELESS_FACTOR * self.rows_per_span_max(table).max(allowance);
+            }
+        }
+        self.hopeless.insert(second / HOUR_SECONDS, hopeless);
+        Ok(hopeless)
     }
 
-    /// Takes over the gaps that the chunks of another segment leave outside of the `recounted` seconds.
-    pub fn add_gaps(&mut self, other: &TableDirectory, recounted: &Ranges) {
-        for table in FINE_TABLES {
-            self.mark_missing(table, &other.missing[table].without(recounted));
+    /// Returns the finest table of `set` that is worth counting. The finer ones lack `seconds`.
+    fn first_table(
+        &mut self,
+        set: DimensionSet,
+        hopeless: &[bool],
+        seconds: &Ranges,
+    ) -> Option<usize> {
+        // A gap would make the reused rows of the same slots useless.
+        let first = set.tables().rev().find(|it| !hopeless[*it] || self.reused.contains(it));
+        for table in set.tables().filter(|&it| first.is_none_or(|first| it < first)) {
+            self.mark_missing(table, seconds);
         }
+        first
+    }
+
+    /// Adds one of the [chunks](Reuse::chunks) of another segment. Errors: `Data`, `Internal`.
+    pub fn add_chunk(&mut self, chunk: StoredChunk, reuse: &Reuse) -> Result<()> {
+        let table = chunk.place.table;
+        self.add(table, &chunk.decode(|second| !reuse.recounted[table].contains(second))?)
     }
 
     pub(super) fn add(&mut self, table: usize, chunk: &Chunk) -> Result<()> {
+        let budget = if FINE_TABLES.contains(&table) { Budget::Fine } else { Budget::Base };
+        self.add_within(budget, table, chunk)
+    }
+
+    fn add_within(&mut self, budget: Budget, table: usize, chunk: &Chunk) -> Result<()> {
         let length = TABLES[table].chunk_seconds;
         let mut by_time: BTreeMap<u64, (Vec<&Row>, Vec<&Exemplar>)> = BTreeMap::new();
         for row in &chunk.rows {
@@ -232,39 +326,40 @@ impl TablesBuilder {
         for (time, (rows, exemplars)) in by_time {
             self.additions += 1;
             let keys_max = self.limits.service_keys_max;
-            let new = || (Accumulator::new(TABLES[table], keys_max), 0);
-            let (open, used) = self.open.entry((table, time)).or_insert_with(new);
-            open.add(chunk, &rows, &exemplars);
-            *used = self.additions;
-            if open.row_count() >= CHUNK_ROWS {
+            let new =
+                || OpenChunk { rows: Accumulator::new(TABLES[table], keys_max), budget, used: 0 };
+            let open = self.open.entry((table, time)).or_insert_with(new);
+            open.rows.add(chunk, &rows, &exemplars);
+            open.used = self.additions;
+            let budget = open.budget;
+            if open.rows.row_count() >= CHUNK_ROWS {
                 self.close((table, time))?;
             }
-            while let Some(oldest) = self.next_to_evict(table) {
+            while let Some(oldest) = self.next_to_evict(budget) {
                 self.close(oldest)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the chunk to close if the budget of `table` is exceeded.
-    fn next_to_evict(&self, table: usize) -> Option<(usize, u64)> {
-        let budget = Budget::of(table);
-        let own = || self.open.iter().filter(move |(key, _)| Budget::of(key.0) == budget);
-        let bytes: usize = own().map(|(_, (open, _))| open.memory_bytes()).sum();
+    /// Returns the chunk to close if `budget` is exceeded.
+    fn next_to_evict(&self, budget: Budget) -> Option<(usize, u64)> {
+        let own = || self.open.iter().filter(move |(_, open)| open.budget == budget);
+        let bytes: usize = own().map(|(_, open)| open.rows.memory_bytes()).sum();
         let bytes_max = self.memory_bytes / 3 * if budget == Budget::Base { 2 } else { 1 };
         if bytes <= bytes_max && own().count() <= OPEN_CHUNKS_MAX {
             return None;
         }
-        own().min_by_key(|(_, (_, used))| *used).map(|(key, _)| *key)
+        own().min_by_key(|(_, open)| open.used).map(|(key, _)| *key)
     }
 
     /// Finishes a chunk, and adds it to the next coarser table.
     fn close(&mut self, key: (usize, u64)) -> Result<()> {
-        let Some((open, _)) = self.open.remove(&key) else { return Ok(()) };
-        let (table, chunk) = (key.0, open.finish());
+        let Some(open) = self.open.remove(&key) else { return Ok(()) };
+        let (table, chunk) = (key.0, open.rows.finish());
         self.store(table, &chunk)?;
         if table + 1 < TABLES.len() && !is_base(table + 1) {
-            self.add(table + 1, &chunk)?;
+            self.add_within(Budget::Coarse, table + 1, &chunk)?;
         }
         Ok(())
     }
@@ -281,7 +376,7 @@ impl TablesBuilder {
         let Some(hull) = seconds.hull() else { return Ok(()) };
         let (dropped, known) = (dropped_in(table, chunk), &self.directory.dropped);
         let entries = known.len() + dropped.iter().filter(|it| !known.contains_key(*it)).count();
-        if entries > DROPPED_MAX || !self.has_room(table, chunk) {
+        if entries > DROPPED_MAX || !self.has_room(table, chunk, &seconds) {
             self.mark_missing(table, &seconds);
             return Ok(());
         }
@@ -302,12 +397,23 @@ impl TablesBuilder {
         Ok(())
     }
 
+    fn rows_per_span_max(&self, table: usize) -> f64 {
+        self.limits.rows_per_span_max
+            * match table {
+                COUNTS_TABLE => COUNTS_FACTOR,
+                SERVICE_MINUTES_TABLE => SERVICE_MINUTES_FACTOR,
+                _ => 1.0,
+            }
+    }
+
     /// Returns true if a chunk is much smaller than its spans, or fits the allowance for sparse ones.
-    fn has_room(&mut self, table: usize, chunk: &Chunk) -> bool {
+    fn has_room(&mut self, table: usize, chunk: &Chunk, seconds: &Ranges) -> bool {
         let spans: u64 = chunk.rows.iter().map(|row| row.count).sum();
         let rows = chunk.rows.len() + ROWS_PER_KEY * chunk.keys.len() + ROWS_PER_CHUNK;
-        let factor = if TABLES[table].has_durations() { 1.0 } else { COUNTS_FACTOR };
-        let unused_rows = spans as f64 * self.limits.rows_per_span_max * factor - rows as f64;
+        let is_redundant = TABLES[table].slot_seconds == HOUR_SECONDS
+            && !self.directory.missing[table - 1].meets(seconds);
+        let factor = if is_redundant { REDUNDANT_FACTOR } else { 1.0 };
+        let unused_rows = spans as f64 * self.rows_per_span_max(table) * factor - rows as f64;
         if unused_rows >= 0.0 {
             // A patch block adds sparse chunks to times that have dense ones. Leaving them out would
             // make those useless too.
@@ -390,11 +496,21 @@ mod tests {
             rows: vec![Row { count, ..Row::default() }; rows],
             ..Chunk::default()
         };
-        let (dense, sparse) = (chunk(100, 1_000), chunk(5_000, 1));
+        let sparse = chunk(5_000, 1);
         for table in (0..TABLES.len()).filter(|table| !FINE_TABLES.contains(table)) {
             // The table may have 8,800 rows in all.
             let mut builder = TablesBuilder::new(TableLimits::DEFAULT, &[], 100_000, 1 << 20);
-            let fits = [&sparse, &dense, &sparse, &sparse].map(|it| builder.has_room(table, it));
+            let factor = builder.rows_per_span_max(table) / TableLimits::DEFAULT.rows_per_span_max;
+            let (dense, hour) = (
+                chunk(100, (1_000.0 / factor) as u64),
+                std::iter::once(0..3_600).collect::<Ranges>(),
+            );
+            if TABLES[table].slot_seconds == HOUR_SECONDS {
+                assert!(!builder.has_room(table, &chunk(5_000, 20), &hour), "minutes are as good");
+                builder.mark_missing(table - 1, &hour);
+            }
+            let fits =
+                [&sparse, &dense, &sparse, &sparse].map(|it| builder.has_room(table, it, &hour));
             assert_eq!(fits, [false, true, true, false], "table {table}");
         }
     }

@@ -33,7 +33,7 @@ pub(super) struct Label {
 
 impl Label {
     pub(super) fn new(dimension: &Arc<str>, value: &Value) -> Self {
-        let mut bytes = Vec::with_capacity(VALUE_BYTES_MAX);
+        let mut bytes = Vec::with_capacity(value.text_bytes() + 16);
         write_value(&mut bytes, value);
         if bytes.len() > VALUE_BYTES_MAX {
             bytes.clear();

@@ -27,7 +27,19 @@ static LONGEST_NANOS: LazyLock<Vec<i64>> = LazyLock::new(|| {
 /// Returns the class of a duration. A negative one stands for none.
 #[inline]
 pub(super) fn class_of(nanos: i64) -> u8 {
-    if nanos < 0 { NO_DURATION } else { LONGEST_NANOS.partition_point(|&it| it < nanos) as u8 }
+    /// By the number of bits of a duration, the first class that it can have.
+    static FIRST: LazyLock<[u8; 64]> = LazyLock::new(|| {
+        std::array::from_fn(|bits| {
+            LONGEST_NANOS.partition_point(|&it| it < (1_i64 << bits.min(62)) / 2) as u8
+        })
+    });
+    if nanos < 0 {
+        return NO_DURATION;
+    }
+    let first = FIRST[(i64::BITS - nanos.leading_zeros()) as usize];
+    // At most three thresholds lie between two powers of two. Counting needs no branch.
+    first
+        + LONGEST_NANOS[usize::from(first)..].iter().take(8).filter(|&&it| it < nanos).count() as u8
 }
 
 /// Returns the longest duration of a class, and None for [`NO_DURATION`].

@@ -10,8 +10,7 @@ use skein_catalog::{
 
 use super::{
     chunk::{compressed, decompressed},
-    layout::{BASE_SECONDS, FINE_TABLES, TABLES, is_base},
-    rounded_out,
+    layout::TABLES,
 };
 use crate::rollup::bytes::{Reader, corrupt, write_bytes, write_varint};
 
@@ -89,20 +88,6 @@ impl TableDirectory {
             }
         }
         Some(stale.into_iter().collect())
-    }
-
-    /// Returns the seconds that a segment merge must count from spans. It takes all others from the
-    /// [`base_chunks`](Self::base_chunks).
-    pub fn seconds_to_recount(&self, stale: &Ranges) -> Ranges {
-        let base =
-            (0..TABLES.len()).filter(|&table| is_base(table) && !FINE_TABLES.contains(&table));
-        let all = base.fold(stale.clone(), |all, table| all.with(&self.missing[table]));
-        rounded_out(&all, BASE_SECONDS)
-    }
-
-    /// Returns the chunks from which all tables can be added up, each with its first second.
-    pub fn base_chunks(&self) -> impl Iterator<Item = (u64, &TableChunk)> {
-        self.chunks.iter().filter(|it| is_base(it.table)).map(|it| (it.seconds.start, it))
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>> {

@@ -181,6 +181,22 @@ impl<'a> Extraction<'a> {
         })
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Returns the second in which the median span starts, and the spans per second around it. Late and
+    /// long spans affect neither. Returns None without spans.
+    pub(super) fn median_and_rate(&self) -> Option<(u64, f64)> {
+        const STRIDE: usize = 16;
+        let mut starts: Vec<u64> =
+            self.spans.iter().step_by(STRIDE).map(|it| it.start_unix_nano).collect();
+        starts.sort_unstable();
+        let quartile = |number: usize| starts.get(starts.len() * number / 4).copied();
+        let seconds = (quartile(3)? - quartile(1)?) as f64 / SECOND_NANOS as f64;
+        Some((second_of(quartile(2)?), self.len() as f64 / 2.0 / seconds))
+    }
+
     /// Returns the seconds in which the spans start.
     pub(super) fn seconds(&self) -> Ranges {
         let mut seconds: Vec<u64> =

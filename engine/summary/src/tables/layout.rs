@@ -110,6 +110,10 @@ impl DimensionSet {
     /// The sets that every tenant has, the one with the fewest rows first.
     pub(super) const FIXED: [Self; 3] = [Self::Service, Self::Instance, Self::Operation];
 
+    /// The sets that have several resolutions.
+    pub(super) const AGGREGATED: [Self; 4] =
+        [Self::Service, Self::Instance, Self::Operation, Self::Custom];
+
     /// Returns the keys of the set's span attributes. `custom` are those that the tenant lists.
     pub(super) fn span_keys(self, custom: &[String]) -> Vec<&str> {
         match self {
@@ -146,7 +150,7 @@ impl DimensionSet {
     }
 
     /// Returns the numbers of the set's tables, the coarsest first.
-    pub(super) fn tables(self) -> impl Iterator<Item = usize> {
+    pub(super) fn tables(self) -> impl DoubleEndedIterator<Item = usize> {
         (0..TABLES.len()).rev().filter(move |&table| TABLES[table].set == self)
     }
 }
@@ -177,8 +181,8 @@ const fn table(set: DimensionSet, slot_seconds: u64, chunk_seconds: u64) -> Tabl
     Table { set, slot_seconds, chunk_seconds }
 }
 
-/// The first table of each set is its **base table**, which is counted from spans. Each further one
-/// is added up from the one before it.
+/// The first table of each set is its **base table**. Spans are counted into the finest table that is
+/// worth storing, and each further one is added up from the one before it.
 pub(super) const TABLES: [Table; 11] = [
     table(DimensionSet::Service, 5, 600),
     table(DimensionSet::Service, 60, 3_600),
@@ -193,6 +197,8 @@ pub(super) const TABLES: [Table; 11] = [
     table(DimensionSet::Counts, 1, 60),
 ];
 
+/// The table of [`DimensionSet::Service`] at the usual step of a dashboard.
+pub(super) const SERVICE_MINUTES_TABLE: usize = 1;
 /// The only table of [`DimensionSet::Root`].
 pub(super) const ROOT_TABLE: usize = 9;
 /// The only table of [`DimensionSet::Counts`].

@@ -19,6 +19,8 @@
 //! | `extraction` | turns the spans of a frame into rows |
 //! | `accumulator` | adds up rows, within a cardinality budget per service |
 //! | `builder` | writes the tables of an index segment |
+//! | `density` | predicts the tables that are not worth counting |
+//! | `reuse` | chooses the chunks that a segment merge takes over |
 //! | `spans` | the span table, which has a row per span and is sorted by service |
 //! | `discarded` | the tables of the spans that downsampling has dropped |
 //! | `filter` | decides which conditions tables can evaluate |
@@ -35,6 +37,7 @@ mod builder;
 mod chunk;
 mod classes;
 mod cover;
+mod density;
 mod directory;
 mod discarded;
 mod extraction;
@@ -44,6 +47,7 @@ mod layout;
 mod metrics;
 mod precision;
 mod reader;
+mod reuse;
 mod rows;
 mod spans;
 #[cfg(test)]
@@ -65,6 +69,7 @@ pub use self::{
     filter::{OrScan, TableFilter},
     metrics::TableQuery,
     reader::TableReader,
+    reuse::Reuse,
     rows::{ChunkRows, RowQuery, StartGrid, WeightedSpan},
     spans::{
         BatchGroup, ChosenPage, SpanBatch, SpanDirectory, SpanQuery, SpanTableBuilder, TableGroup,

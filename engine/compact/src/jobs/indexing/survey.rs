@@ -15,6 +15,7 @@ use skein_catalog::{
 use skein_eval::Frame;
 use skein_spans::{TraceId, schema::Column};
 use skein_summary::{
+    attributes::FrameAttributes,
     calls::GroupCalls,
     columns::ColumnsBuilder,
     names::NamesBuilder,
@@ -77,8 +78,8 @@ pub(super) struct Survey {
     calls: Vec<GroupCalls>,
     /// The memory that is left for `calls`. A segment merge counts the row groups that do not fit.
     call_bytes_left: usize,
-    /// True if the patches have rows that a rollup has counted. A purge must not lose their counts.
-    has_corrections: bool,
+    /// The segment has no `rollup` with more rows per span than this.
+    rollup_fraction: f64,
 }
 
 struct BlockFacts {
@@ -111,20 +112,22 @@ pub(super) async fn read(
     while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
         let hidden = rows_in_group(&source, group, &members[block].hidden);
         let Member { serial, ref meta, .. } = members[block];
-        let admitted =
-            indexing.limits.tables.admit_to_span_table(meta).then(|| (meta.clone(), frame.fork()));
+        let decoded = computed(move || Ok((Arc::new(FrameAttributes::of(&frame)?), frame)));
+        let (attributes, frame) = indexing.reads.checked(meta, decoded.await).await?;
+        let is_admitted = indexing.limits.tables.admit_to_span_table(meta);
+        let admitted = is_admitted.then(|| (meta.clone(), frame.fork(), attributes.clone()));
         // The span table is about half of the work, so it gets a thread of its own.
         let listed = computed(move || {
             if batch_start == Some(block) && group == 0 {
                 spans.close_batch()?;
             }
-            if let Some((meta, frame)) = admitted {
-                spans.add_frame(serial, &meta, group, &frame)?;
+            if let Some((meta, frame, attributes)) = admitted {
+                spans.add_frame(serial, &meta, group, &frame, &attributes)?;
             }
             Ok(spans)
         });
         let added = computed(move || {
-            survey.add(block, group, &frame, &!&bits_of(&hidden, frame.len()))?;
+            survey.add(block, group, &frame, &attributes, &!&bits_of(&hidden, frame.len()))?;
             Ok(survey)
         });
         (spans, survey) = indexing.reads.checked(meta, try_join(listed, added).await).await?;
@@ -202,8 +205,22 @@ impl Survey {
         let mut tables = TablesBuilder::new(limits.tables, custom, spans, limits.job_bytes() / 8);
         for member in members.iter().filter(|it| limits.tables.admit(&it.meta, it.is_patch)) {
             let hidden = member.hidden.clone();
-            tables.add_member(member.serial, TableMember { hidden, groups: Vec::new() });
+            tables.add_member(
+                member.serial,
+                &member.meta,
+                TableMember { hidden, groups: Vec::new() },
+            );
         }
+        // Only downsampling needs a rollup beside the tables. It also goes on for rows that an earlier one has
+        // counted: a purge must not lose their counts, and a scan would add a downsampled row with its weight.
+        let is_weighted =
+            |it: &Member| it.counting == Counting::Here && it.meta.downsampled.is_some();
+        let needs_rollup = members.iter().any(is_weighted)
+            || match indexing.job.work {
+                Work::Index { needs_rollup, .. } => needs_rollup,
+                _ => has_corrections,
+            };
+        let rollup_fraction = if needs_rollup { 1.0 } else { limits.rollup_fraction };
         let counts_calls = has_call_table(indexing.manifest)
             || members.iter().any(|it| limits.tables.admit(&it.meta, it.is_patch));
         let (mut blocks, mut groups) = (Vec::new(), 0);
@@ -213,7 +230,7 @@ impl Survey {
                 first_group: groups,
                 created_unix_nano: member.meta.created_unix_nano,
                 bytes_per_span: member.meta.data_bytes / member.meta.total_spans.max(1),
-                is_counted: member.counting == Counting::Here,
+                is_counted: member.counting == Counting::Here && rollup_fraction > 0.0,
                 has_weights: member.meta.downsampled.is_some(),
                 times: Ranges::default(),
                 longest_trace_nanos: 0,
@@ -232,7 +249,7 @@ impl Survey {
             spans: None,
             calls: Vec::new(),
             call_bytes_left: if counts_calls { limits.job_bytes() as usize / 8 } else { 0 },
-            has_corrections,
+            rollup_fraction,
         }
     }
 
@@ -242,6 +259,7 @@ impl Survey {
         block: usize,
         group: usize,
         frame: &Frame,
+        attributes: &FrameAttributes,
         visible: &BooleanBuffer,
     ) -> Result<()> {
         let (serial, number) =
@@ -250,11 +268,11 @@ impl Survey {
             self.names.add_block(serial, frame.source());
             self.columns.add(serial, frame.source());
         }
-        self.names.add(frame)?;
+        self.names.add(frame, attributes)?;
         if self.blocks[block].is_counted {
             self.rollup.add(frame, visible)?;
         }
-        self.tables.add_frame(serial, frame, visible)?;
+        self.tables.add_frame(serial, frame, visible, None)?;
         if self.call_bytes_left > 0 && !self.blocks[block].has_weights {
             let calls = GroupCalls::count(serial, group, frame, visible)?;
             self.call_bytes_left = self.call_bytes_left.saturating_sub(calls.memory_bytes());
@@ -262,9 +280,9 @@ impl Survey {
         }
         if let Some(values) = &mut self.values {
             let mut hashes = Vec::new();
-            add_value_hashes(frame, &mut hashes)?;
+            add_value_hashes(frame, attributes, &mut hashes)?;
             let stored_bytes = self.blocks[block].bytes_per_span * frame.len() as u64;
-            add_substring_hashes(frame, stored_bytes, &mut hashes)?;
+            add_substring_hashes(frame, attributes, stored_bytes, &mut hashes)?;
             hashes.into_iter().for_each(|hash| values.add(hash, number));
         }
         self.add_traces(block, number, frame)
@@ -323,19 +341,10 @@ impl Survey {
             tables,
             spans,
             calls,
-            has_corrections,
+            rollup_fraction,
             ..
         } = *self;
-        let counted = || members.iter().filter(|member| member.counting == Counting::Here);
-        // Corrections take each of these rows off a rollup once. A scan would add it with its weight.
-        let has_weights = counted().any(|member| member.meta.downsampled.is_some());
-        let needs_rollup = has_weights
-            || match indexing.job.work {
-                Work::Index { needs_rollup, .. } => needs_rollup,
-                _ => has_corrections,
-            };
-        let share_max = if needs_rollup { 1.0 } else { indexing.limits.rollup_fraction };
-        let has_rollup = counted().next().is_some();
+        let has_rollup = blocks.iter().any(|block| block.is_counted);
         let (mut segment, traces, values, mut out) = computed(move || {
             traces
                 .iter_mut()
@@ -344,7 +353,7 @@ impl Survey {
                 .for_each(Entries::sort);
             let names = names.finish(&mut out)?;
             let tables = Some(Tables { spans, ..tables.finish(&mut out)? });
-            let counts = rollup.finish(share_max, &mut out)?;
+            let counts = rollup.finish(rollup_fraction, &mut out)?;
             let (rollup, corrections) = (counts.rollup.filter(|_| has_rollup), counts.corrections);
             Ok((
                 IndexSegment { names, rollup, corrections, tables, ..IndexSegment::default() },

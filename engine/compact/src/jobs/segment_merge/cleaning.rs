@@ -26,6 +26,7 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 use skein_summary::{
+    attributes::FrameAttributes,
     calls::{CallDirectory, decode_chunk},
     columns::ColumnsBuilder,
     names::NamesBuilder,
@@ -312,7 +313,7 @@ pub(super) async fn names_of(
                 if group == 0 {
                     names.add_block(serial, &source);
                 }
-                names.add(&frame)?;
+                names.add(&frame, &FrameAttributes::of(&frame)?)?;
                 Ok(names)
             });
             names = reads.checked(&blocks[block].meta, added.await).await?;

@@ -11,7 +11,10 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{IndexedBlock, SegmentWriter},
 };
-use skein_summary::tables::{SpanBatch, SpanTableBuilder};
+use skein_summary::{
+    attributes::FrameAttributes,
+    tables::{SpanBatch, SpanTableBuilder},
+};
 
 use super::SegmentMerge;
 use crate::jobs::{
@@ -92,7 +95,9 @@ pub(super) async fn write(
         };
         let block = blocks[block].clone();
         builder = computed(move || {
-            builder.add_frame(block.serial, &block.meta, group, &frame).map(|()| builder)
+            builder
+                .add_frame(block.serial, &block.meta, group, &frame, &FrameAttributes::of(&frame)?)
+                .map(|()| builder)
         })
         .await?;
         builder.write_batches(out);

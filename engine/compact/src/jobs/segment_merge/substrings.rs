@@ -12,7 +12,7 @@ use skein_catalog::{
     segment::{Blocks, IndexedBlock, Posting},
 };
 use skein_source::probes::COVERAGE_HASHES;
-use skein_summary::substrings::add_substring_hashes;
+use skein_summary::{attributes::FrameAttributes, substrings::add_substring_hashes};
 
 use super::SegmentMerge;
 use crate::jobs::{
@@ -110,7 +110,12 @@ async fn postings_of(block: &IndexedBlock, reads: &Arc<BlockReads>) -> Result<Ve
     while let Some((GroupRows { group, .. }, frame)) = frames.try_next().await? {
         let hashed = computed(move || {
             let mut hashes = Vec::new();
-            add_substring_hashes(&frame, bytes_per_span * frame.len() as u64, &mut hashes)?;
+            add_substring_hashes(
+                &frame,
+                &FrameAttributes::of(&frame)?,
+                bytes_per_span * frame.len() as u64,
+                &mut hashes,
+            )?;
             Ok(hashes)
         });
         let (hashes, group) =

@@ -8,13 +8,12 @@ use std::{ops::Range, slice, sync::Arc};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use skein_base::error::Result;
 use skein_catalog::{
+    BlockMeta,
     manifest::Tables,
     ranges::Ranges,
     segment::{IndexedBlock, SegmentWriter, VisibleBlock},
 };
-use skein_summary::tables::{
-    ChunkParts, Member, TableChunk, TableDirectory, TablesBuilder, rows_starting_in,
-};
+use skein_summary::tables::{ChunkParts, Member, Reuse, TableChunk, TablesBuilder};
 
 use super::SegmentMerge;
 use crate::jobs::{
@@ -32,8 +31,8 @@ struct Recount {
     block: VisibleBlock,
     /// The rows of the row groups to read.
     rows: Ranges,
-    /// Only spans that start in these seconds count. None means all.
-    seconds: Option<Arc<Ranges>>,
+    /// None if the block is in no table yet.
+    reuse: Option<Arc<Reuse>>,
 }
 
 /// A chunk of an input.
@@ -41,20 +40,18 @@ struct Reused {
     first_second: u64,
     input: usize,
     chunk: TableChunk,
-    /// The seconds that are left out.
-    recounted: Arc<Ranges>,
+    reuse: Arc<Reuse>,
 }
 
 #[derive(Default)]
 struct Plan {
-    members: Vec<(u64, Member)>,
+    members: Vec<(u64, Arc<BlockMeta>, Member)>,
     spans: u64,
     /// The spans of the members that are in no table yet.
     new_spans: u64,
     recounts: Vec<Recount>,
     reused: Vec<Reused>,
-    /// The directories of the reused chunks, each with the seconds that are left out.
-    directories: Vec<(Arc<TableDirectory>, Arc<Ranges>)>,
+    reuses: Vec<Arc<Reuse>>,
     is_partial: bool,
 }
 
@@ -71,15 +68,15 @@ pub(super) async fn write(
     for input in 0..merge.inputs.len() {
         plan.add_input(merge, input, limits, now_unix_nano).await?;
     }
-    let Plan { members, spans, recounts, mut reused, directories, is_partial, .. } = plan;
+    let Plan { members, spans, recounts, mut reused, reuses, is_partial, .. } = plan;
     if members.is_empty() {
         return Ok(Tables::empty(custom));
     }
     let mut builder = TablesBuilder::new(limits.tables, custom, spans, limits.job_bytes() / 3);
-    members.into_iter().for_each(|(serial, member)| builder.add_member(serial, member));
-    for (directory, recounted) in directories {
-        builder.add_gaps(&directory, &recounted);
-    }
+    members
+        .into_iter()
+        .for_each(|(serial, meta, member)| builder.add_member(serial, &meta, member));
+    reuses.iter().for_each(|reuse| builder.add_reuse(reuse));
     builder = match count_blocks(builder, &recounts, custom.into(), reads, out).await {
         Err(error) if recounts.iter().any(|it| reads.is_corrupt(it.block.block.meta.id)) => {
             tracing::warn!(tenant = %merge.tenant, %error, "failed to build the rollup tables of an index segment; metrics queries will scan its blocks");
@@ -90,14 +87,14 @@ pub(super) async fn write(
 
     reused.sort_by_key(|it| it.first_second);
     let (whole, mut fetches) = (ChunkParts { durations: true, exemplars: true }, Vec::new());
-    for Reused { input, chunk, recounted, .. } in reused {
+    for Reused { input, chunk, reuse, .. } in reused {
         let reader = merge.table_reader(input);
-        fetches.push(async move { (reader.chunk(chunk, whole).await, recounted) }.boxed());
+        fetches.push(async move { (reader.chunk(chunk, whole).await, reuse) }.boxed());
     }
     let mut fetched = stream::iter(fetches).buffered(READS_AT_ONCE);
-    while let Some((chunk, recounted)) = fetched.next().await {
+    while let Some((chunk, reuse)) = fetched.next().await {
         let added = computed(move || {
-            builder.add_chunk(chunk?, &recounted)?;
+            builder.add_chunk(chunk?, &reuse)?;
             Ok(builder)
         });
         builder = added.await?;
@@ -137,25 +134,26 @@ impl Plan {
         let is_reusable = segment.tables.as_ref().is_some_and(|it| it.are_for(custom));
         let old = if is_reusable { merge.table_reader(input).directory().await? } else { None };
         let old = old.and_then(|directory| {
-            let recounted = directory.seconds_to_recount(&directory.stale_seconds(&blocks)?);
-            Some((directory, Arc::new(recounted)))
+            let reuse = Reuse::of(&directory, &directory.stale_seconds(&blocks)?, limits.tables);
+            Some((directory, reuse.recounted(), Arc::new(reuse)))
         });
-        if let Some((directory, recounted)) = &old {
-            self.directories.push((directory.clone(), recounted.clone()));
-            for (first_second, chunk) in directory.base_chunks() {
-                let (chunk, recounted) = (chunk.clone(), recounted.clone());
-                self.reused.push(Reused { first_second, input, chunk, recounted });
+        if let Some((directory, _, reuse)) = &old {
+            self.reuses.push(reuse.clone());
+            for (first_second, chunk) in reuse.chunks(directory) {
+                let (chunk, reuse) = (chunk.clone(), reuse.clone());
+                self.reused.push(Reused { first_second, input, chunk, reuse });
             }
         }
         for block in blocks {
             let (serial, spans) = (block.block.serial, block.block.meta.total_spans);
-            let known =
-                old.as_ref().and_then(|(it, seconds)| Some((it.members.get(&serial)?, seconds)));
-            let (groups, rows, seconds): (_, Vec<Range<u64>>, _) = match known {
-                Some((member, recounted)) => {
+            let known = old
+                .as_ref()
+                .and_then(|(it, seconds, reuse)| Some((it.members.get(&serial)?, seconds, reuse)));
+            let (groups, rows, reuse): (_, Vec<Range<u64>>, _) = match known {
+                Some((member, recounted, reuse)) => {
                     let stale = member.groups.iter().filter(|(_, own)| own.meets(recounted));
                     let rows = stale.map(|(rows, _)| rows.clone()).collect();
-                    (member.groups.clone(), rows, Some(recounted.clone()))
+                    (member.groups.clone(), rows, Some(reuse.clone()))
                 }
                 None if !is_admitted(&block.block) => continue,
                 None if self.new_spans >= limits.tables.backfill_spans_max => {
@@ -168,9 +166,10 @@ impl Plan {
                 }
             };
             self.spans += spans;
-            self.members.push((serial, Member { hidden: block.hidden.clone(), groups }));
+            let member = Member { hidden: block.hidden.clone(), groups };
+            self.members.push((serial, block.block.meta.clone(), member));
             if !rows.is_empty() {
-                self.recounts.push(Recount { block, rows: rows.into_iter().collect(), seconds });
+                self.recounts.push(Recount { block, rows: rows.into_iter().collect(), reuse });
             }
         }
         Ok(())
@@ -197,15 +196,12 @@ async fn count_blocks(
     let load = move |rows: GroupRows| load_for_tables(rows, custom.clone());
     let mut frames = reads.row_groups(wanted, READS_AT_ONCE, load);
     while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
-        let Recount { block, seconds, .. } = &recounts[block];
-        let (serial, seconds) = (block.block.serial, seconds.clone());
+        let Recount { block, reuse, .. } = &recounts[block];
+        let (serial, reuse) = (block.block.serial, reuse.clone());
         let hidden = rows_in_group(&source, group, &block.hidden);
         let added = computed(move || {
-            let mut rows = !&bits_of(&hidden, frame.len());
-            if let Some(seconds) = seconds {
-                rows = &rows & &rows_starting_in(&frame, &seconds)?;
-            }
-            builder.add_frame(serial, &frame, &rows)?;
+            let rows = !&bits_of(&hidden, frame.len());
+            builder.add_frame(serial, &frame, &rows, reuse.as_deref())?;
             Ok(builder)
         });
         builder = reads.checked(&block.block.meta, added.await).await?;

@@ -34,7 +34,9 @@ async fn merges_add_substrings_within_their_budget() {
         let source: SourceRef =
             Arc::new(OpenBlock::open(world.store.clone(), Arc::new(meta)).await.unwrap());
         let frame = load_all(GroupRows { block: 0, source, group: 0, rows: Vec::new() }).await;
-        add_substring_hashes(&frame.unwrap(), 0, &mut substrings).unwrap();
+        let frame = frame.unwrap();
+        let attributes = FrameAttributes::of(&frame).unwrap();
+        add_substring_hashes(&frame, &attributes, 0, &mut substrings).unwrap();
     }
     let outcome = world.run(world.indexing(&blocks)).await;
     world.apply(&outcome).await;

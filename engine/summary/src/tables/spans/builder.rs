@@ -7,7 +7,7 @@ use hashbrown::{HashMap, HashSet};
 use skein_base::error::{Error, Result};
 use skein_catalog::{BlockMeta, manifest::SpanTable, ranges::Ranges, segment::SegmentWriter};
 use skein_eval::{Frame, vector::Vector};
-use skein_series::{observe::ExampleSpan, traces::FrameTraces};
+use skein_series::traces::FrameTraces;
 use skein_source::SourceRef;
 use skein_spans::{schema::Column, value::Value};
 
@@ -19,9 +19,10 @@ use super::{
         encode_shared,
     },
     page::PackedPage,
-    service::{KnownCodes, SealedService, ServiceRows},
+    service::{KnownCodes, SealedService, ServiceRows, SpanRow},
 };
 use crate::{
+    attributes::FrameAttributes,
     rollup::bytes::corrupt,
     tables::{
         TableLimits,
@@ -92,6 +93,34 @@ impl SharedTables {
         }
         Ok(own)
     }
+
+    /// Returns the place of each row if they are sorted by service, and the place after each service.
+    fn places_by_service(&self, resources: &[i32]) -> Result<(Vec<u32>, Vec<usize>)> {
+        let (mut next, mut places) =
+            (vec![0; self.services.len() + 1], Vec::with_capacity(resources.len()));
+        for &resource in resources {
+            let (_, service) = self.resources.get(resource as usize).ok_or_else(corrupt)?;
+            next[service + 1] += 1;
+            places.push(*service as u32);
+        }
+        (1..next.len()).for_each(|at| next[at] += next[at - 1]);
+        for place in &mut places {
+            let next = &mut next[*place as usize];
+            *place = *next as u32;
+            *next += 1;
+        }
+        Ok((places, next))
+    }
+}
+
+/// The fixed columns of a row, in the order of services.
+#[derive(Clone, Copy, Default)]
+struct PlacedSpan {
+    row: u32,
+    resource: u32,
+    scope: u32,
+    start_unix_nano: u64,
+    duration_nanos: i64,
 }
 
 /// The batch that rows are added to.
@@ -140,13 +169,14 @@ impl SpanTableBuilder {
         meta: &BlockMeta,
         group: usize,
         frame: &Frame,
+        attributes: &FrameAttributes,
     ) -> Result<()> {
         if self.shared.serial != Some(serial) {
             self.shared =
                 SharedTables::of(serial, frame.source(), std::mem::take(&mut self.shared))?;
         }
         let (first_position, first) = (self.open.batch.rows(), frame.first_row() as u64);
-        let seconds = self.add_rows(frame)?.coarsened(GROUP_RANGES_MAX);
+        let seconds = self.add_rows(frame, attributes)?.coarsened(GROUP_RANGES_MAX);
         let OpenBatch { batch, services, sealed, .. } = &mut self.open;
         batch.groups.push(BatchGroup {
             serial,
@@ -169,52 +199,76 @@ impl SpanTableBuilder {
     }
 
     /// Returns the seconds in which the spans start.
-    fn add_rows(&mut self, frame: &Frame) -> Result<Ranges> {
+    fn add_rows(&mut self, frame: &Frame, attributes: &FrameAttributes) -> Result<Ranges> {
         let OpenBatch { batch, names, services, sealed } = &mut self.open;
         let Vector::Duration(durations) = frame.vector(&DURATION_FIELD)? else {
             return Err(Error::internal("the duration column has an unexpected type"));
         };
-        let (all, traces) = (FrameFields::of(frame, names)?, FrameTraces::of(frame)?);
-        let (resources, scopes) =
-            (frame.small_ints(Column::Resource)?, frame.small_ints(Column::Scope)?);
+        let (resources, scopes) = (
+            frame.small_ints(Column::Resource)?.values(),
+            frame.small_ints(Column::Scope)?.values(),
+        );
         let (offsets, first_position) = (frame.ints(Column::StartOffset)?.values(), batch.rows());
-        let (shared, mut seconds) = (&self.shared, Vec::new());
+        let (shared, traces, mut seconds) = (&self.shared, FrameTraces::of(frame)?, Vec::new());
         // One service after another, so that its dictionaries stay in the CPU cache.
-        let mut by_service: Vec<Vec<(usize, ExampleSpan)>> =
-            vec![Vec::new(); shared.services.len()];
+        let (places, ends) = shared.places_by_service(resources)?;
+        let mut spans = vec![PlacedSpan::default(); frame.len()];
         for (trace_start_unix_nano, rows) in traces.iter() {
-            let trace = traces.of_row(rows.start).0;
             for row in rows {
-                let (_, service) =
-                    shared.resources.get(resources.value(row) as usize).ok_or_else(corrupt)?;
                 let start_unix_nano = trace_start_unix_nano.wrapping_add(offsets[row]) as u64;
-                let duration_nanos =
-                    if durations.is_valid(row) { durations.value(row) } else { -1 };
-                let span =
-                    ExampleSpan { trace, trace_start_unix_nano, start_unix_nano, duration_nanos };
-                by_service[*service].push((row, span));
-                seconds.push(second_of(start_unix_nano));
+                spans[places[row] as usize] = PlacedSpan {
+                    row: row as u32,
+                    resource: resources[row] as u32,
+                    scope: scopes[row] as u32,
+                    start_unix_nano,
+                    duration_nanos: if durations.is_valid(row) { durations.value(row) } else { -1 },
+                };
+                if seconds.last() != Some(&second_of(start_unix_nano)) {
+                    seconds.push(second_of(start_unix_nano));
+                }
             }
         }
+        let all = FrameFields::of(frame, attributes, &places, names)?;
         let first_resource = all.next_number();
         let first_scope = first_resource + shared.resources.len() as u32;
-        let mut known = KnownCodes::new(first_scope as usize + shared.scopes.len());
-        let mut fields = Vec::<Field<'_>>::new();
-        for (name, spans) in shared.services.iter().zip(by_service).filter(|it| !it.1.is_empty()) {
+        let value_of = |number: u32| match number {
+            _ if number < first_resource => all.value(number),
+            _ if number < first_scope => &shared.resources[(number - first_resource) as usize].0,
+            _ => &shared.scopes[(number - first_scope) as usize],
+        };
+        let mut known =
+            KnownCodes::new(first_scope as usize + shared.scopes.len(), names.list.len());
+        let (mut fields, mut first) = (Vec::<Field>::new(), 0);
+        for (name, end) in shared.services.iter().zip(ends) {
+            let own = std::mem::replace(&mut first, end)..end;
+            if own.is_empty() {
+                continue;
+            }
             let service = services.entry(name.clone()).or_default();
             known.clear();
-            for (row, span) in spans {
-                let (resource, scope) = (resources.value(row) as u32, scopes.value(row) as u32);
-                let of_resource = &shared.resources[resource as usize].0;
-                let of_scope = shared.scopes.get(scope as usize).ok_or_else(corrupt)?;
-                let mut own = all.of_row(row);
+            for place in own {
+                let PlacedSpan { row, resource, scope, start_unix_nano, duration_nanos } =
+                    spans[place];
+                shared.scopes.get(scope as usize).ok_or_else(corrupt)?;
                 fields.clear();
-                fields.extend(own.by_ref().take(RESOURCE_COLUMN as usize));
-                fields.push((RESOURCE_COLUMN, &of_resource[..], first_resource + resource));
-                fields.push((SCOPE_COLUMN, &of_scope[..], first_scope + scope));
-                fields.extend(own);
-                fields.sort_by_key(|field| field.0);
-                service.add(first_position + row as u64, span, &fields, &mut known)?;
+                fields.extend(all.dense_at(place));
+                fields.extend([
+                    (RESOURCE_COLUMN, first_resource + resource),
+                    (SCOPE_COLUMN, first_scope + scope),
+                ]);
+                fields.extend_from_slice(all.sparse_at(place));
+                let span = SpanRow {
+                    position: first_position + u64::from(row),
+                    start_unix_nano,
+                    duration_nanos,
+                };
+                service.add(
+                    span,
+                    &fields,
+                    &value_of,
+                    &|| traces.of_row(row as usize),
+                    &mut known,
+                )?;
                 if service.rows == PAGE_ROWS_MAX {
                     sealed.push(std::mem::take(service).seal(
                         name.clone(),
@@ -225,7 +279,6 @@ impl SpanTableBuilder {
                 }
             }
         }
-        seconds.dedup();
         Ok(Ranges::of(seconds))
     }
 

@@ -50,15 +50,17 @@ pub(super) struct Dictionary {
 }
 
 impl Dictionary {
-    /// Returns the code of a value or [`INLINE`], and whether the code is new. `known` is an earlier
-    /// result for the same value.
+    /// Counts a row whose value has got a code before. Returns false if that code no longer holds.
     #[inline]
-    pub(super) fn code_of(&mut self, value: &[u8], known: Option<u32>, column: u32) -> (u32, bool) {
+    pub(super) fn repeat(&mut self) -> bool {
         self.rows += 1;
-        match known {
-            Some(code) if self.kept != Kept::Nothing => (code, false),
-            _ => self.look_up(value, column),
-        }
+        self.kept != Kept::Nothing
+    }
+
+    /// Returns the code of a value or [`INLINE`], and whether the code is new.
+    pub(super) fn code_of(&mut self, value: &[u8], column: u32) -> (u32, bool) {
+        self.rows += 1;
+        self.look_up(value, column)
     }
 
     fn look_up(&mut self, value: &[u8], column: u32) -> (u32, bool) {

@@ -4,19 +4,16 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use arrow::{
-    array::{Array, AsArray, ListArray},
+    array::{Array, ListArray},
     buffer::BooleanBuffer,
 };
 use hashbrown::HashMap;
-use skein_base::error::{Error, Result};
-use skein_eval::{Frame, vector::Vector};
+use skein_base::error::Result;
+use skein_eval::Frame;
 use skein_spans::{
-    otlp::{
-        assemble::entries,
-        wire::{AnyValue, key_values},
-    },
+    otlp::{assemble::entries, wire::AnyValue},
     pool::utf8,
-    read::{Texts, Typed},
+    read::Texts,
     schema::{Column, RestScope},
     shared::SharedSnapshot,
     value::{Value, value_of_any},
@@ -25,11 +22,12 @@ use skein_traceql::{AttributeScope, FieldRef};
 
 use super::{RESOURCES, SCOPES};
 use crate::{
+    attributes::{AttributeValue, FrameAttributes, ScopeAttributes},
     rollup::{
         bytes::{Reader, write_bytes},
         key::{TEXT, write_text, write_value},
     },
-    scalars::{columns_of, rest_of},
+    scalars::Scalar,
     tables::{
         chunk::{Label, VALUE_BYTES_MAX},
         extraction::{NO_CODE, code_of, roots_of},
@@ -107,59 +105,79 @@ impl ColumnNames {
     }
 }
 
-/// A column, a stored value, and a number that no other such pair of the frame has. A value that is
-/// too long is [`LONG_TEXT`] or empty.
-pub(super) type Field<'a> = (u32, &'a [u8], u32);
+/// A column, and the number of a value among all values of a frame.
+pub(super) type Field = (u32, u32);
 
-/// Integers below this are written once per column and frame.
-const SMALL_INTS: i64 = 1024;
+/// The number of columns that every span has, from [`NAME_COLUMN`] on.
+const DENSE_COLUMNS: usize = MESSAGE_COLUMN as usize + 1;
 
 /// The fields of all rows of a frame, except their resources and scopes.
 #[derive(Default)]
 pub(super) struct FrameFields {
     bytes: Vec<u8>,
-    /// The column and the range in `bytes` of each value.
-    values: Vec<(u32, Range<u32>)>,
-    /// The row and the position in `values` of each field, until they are sorted into `fields`.
+    /// The column of each value, and its end in `bytes`.
+    values: Vec<(u32, u32)>,
+    /// By row, the values of the columns that every span has.
+    dense: Vec<[u32; DENSE_COLUMNS]>,
+    /// The row and the value of each other field, until they are sorted into `fields`.
     unsorted: Vec<(u32, u32)>,
-    fields: Vec<u32>,
-    /// For each row, the end of its `fields`.
-    ends: Vec<usize>,
+    fields: Vec<Field>,
+    /// For each row, the start of its `fields`, and then their end.
+    starts: Vec<u32>,
 }
 
 impl FrameFields {
-    /// `frame` must have all columns. Errors: `Internal` if it has not, `Data`.
-    pub(super) fn of(frame: &Frame, names: &mut ColumnNames) -> Result<Self> {
-        let mut all = Self::default();
-        all.add_intrinsics(frame)?;
+    /// `frame` must have all columns. `places` has the place of each row in the order in which they will be
+    /// read. Errors: `Internal` if it has not, `Data`.
+    pub(super) fn of(
+        frame: &Frame,
+        attributes: &FrameAttributes,
+        places: &[u32],
+        names: &mut ColumnNames,
+    ) -> Result<Self> {
+        let mut all = Self { dense: vec![[0; DENSE_COLUMNS]; frame.len()], ..Self::default() };
+        all.add_intrinsics(frame, places)?;
         all.add_events(frame)?;
-        all.add_attributes(frame, names, 0, None)?;
         let links = frame.whole_links()?.map(|(list, _)| list);
         for (scope, list) in [(1, frame.loaded_events()), (2, links)] {
             if let Some(list) = list.filter(|list| !list.values().is_empty()) {
-                all.add_attributes(frame, names, scope, Some(&owners_in(list)))?;
+                all.add_keys(attributes.scope(ATTRIBUTES[scope].0), names, scope, list);
             }
         }
-        all.sort(frame.len());
+        let (of_spans, first) = (attributes.scope(RestScope::Span), all.next_number());
+        all.add_values(of_spans, names);
+        let unsorted = std::mem::take(&mut all.unsorted);
+        all.sort([(&unsorted, 0), (&of_spans.cells, first)], places);
         Ok(all)
     }
 
-    /// Returns the fields of a row, its intrinsics first. A repeated key has one field per value.
-    pub(super) fn of_row(&self, row: usize) -> impl Iterator<Item = Field<'_>> {
-        let own = row.checked_sub(1).map_or(0, |it| self.ends[it])..self.ends[row];
-        self.fields[own].iter().map(|&number| {
-            let (column, at) = &self.values[number as usize];
-            (*column, &self.bytes[at.start as usize..at.end as usize], number)
-        })
+    /// Returns the fields of the row at `place` that every span has.
+    #[inline]
+    pub(super) fn dense_at(&self, place: usize) -> impl Iterator<Item = Field> {
+        (NAME_COLUMN..).zip(self.dense[place])
     }
 
-    /// Returns the first number that no field has.
+    /// Returns its other fields, by ascending column. A repeated key has one field per value.
+    #[inline]
+    pub(super) fn sparse_at(&self, place: usize) -> &[Field] {
+        &self.fields[self.starts[place] as usize..self.starts[place + 1] as usize]
+    }
+
+    /// Returns the stored form of a value. One that is too long is [`LONG_TEXT`] or empty.
+    #[inline]
+    pub(super) fn value(&self, number: u32) -> &[u8] {
+        let start = (number as usize).checked_sub(1).map_or(0, |it| self.values[it].1);
+        &self.bytes[start as usize..self.values[number as usize].1 as usize]
+    }
+
+    /// Returns the first number that no value has.
     pub(super) fn next_number(&self) -> u32 {
         self.values.len() as u32
     }
 
+    /// Adds a value, and returns its number.
     #[inline]
-    fn add(&mut self, row: usize, column: u32, write: impl FnOnce(&mut Vec<u8>)) {
+    fn new_value(&mut self, column: u32, write: impl FnOnce(&mut Vec<u8>)) -> u32 {
         let start = self.bytes.len();
         write(&mut self.bytes);
         let bytes_max =
@@ -167,74 +185,75 @@ impl FrameFields {
         if self.bytes.len() - start > bytes_max {
             self.bytes.truncate(start);
         }
-        self.unsorted.push((row as u32, self.next_number()));
-        self.values.push((column, start as u32..self.bytes.len() as u32));
+        self.values.push((column, self.bytes.len() as u32));
+        self.next_number() - 1
     }
 
-    /// Adds one column of `rows`. Of the rows with the same small `key`, only the first goes through
-    /// `add`, and the others share its value.
-    fn add_column(
-        &mut self,
-        rows: impl Iterator<Item = usize>,
-        key: impl Fn(usize) -> Option<usize>,
-        add: impl Fn(&mut Self, usize),
-    ) {
-        let mut known: Vec<Option<u32>> = Vec::new();
-        for row in rows {
-            if let Some(key) = key(row) {
-                if let Some(&Some(number)) = known.get(key) {
-                    self.unsorted.push((row as u32, number));
-                    continue;
-                }
-                known.resize(known.len().max(key + 1), None);
-                known[key] = Some(self.next_number());
-            }
-            add(self, row);
-        }
-    }
-
-    fn add_texts(&mut self, rows: impl Iterator<Item = usize>, column: u32, texts: &Texts) {
-        let key = |row: usize| match texts {
-            Texts::Dictionary(coded, _) if coded.keys().is_valid(row) => {
-                Some(coded.keys().value(row) as usize + 1)
-            }
-            _ => texts.get(row).is_none().then_some(0),
-        };
-        self.add_column(rows, key, |all, row| {
-            all.add_text(row, column, texts.get(row).unwrap_or_default())
-        });
-    }
-
-    fn add_codes(&mut self, rows: usize, column: u32, code: impl Fn(usize) -> i8) {
-        let value = |code: i8| if code == NO_CODE { Value::Nil } else { Value::Int(code.into()) };
-        let key = |row: usize| Some(usize::from(code(row) as u8));
-        self.add_column(0..rows, key, |all, row| all.add_value(row, column, &value(code(row))));
-    }
-
-    fn add_value(&mut self, row: usize, column: u32, value: &Value) {
-        self.add(row, column, |out| write_value(out, value));
-    }
-
-    fn add_text(&mut self, row: usize, column: u32, text: &str) {
-        self.add(row, column, |out| {
+    #[inline]
+    fn new_text(&mut self, column: u32, text: &str) -> u32 {
+        self.new_value(column, |out| {
             if text.len() <= TEXT_BYTES_MAX {
                 write_text(out, text)
             } else {
                 out.extend_from_slice(LONG_TEXT)
             }
-        });
+        })
     }
 
-    fn add_intrinsics(&mut self, frame: &Frame) -> Result<()> {
+    fn add(&mut self, row: usize, column: u32, write: impl FnOnce(&mut Vec<u8>)) {
+        let number = self.new_value(column, write);
+        self.unsorted.push((row as u32, number));
+    }
+
+    /// Fills a column that every span has. Rows with the same small `key` share the value of the first.
+    #[inline]
+    fn add_dense(
+        &mut self,
+        column: u32,
+        places: &[u32],
+        key: impl Fn(usize) -> Option<usize>,
+        new: impl Fn(&mut Self, usize) -> u32,
+    ) {
+        let mut known: Vec<Option<u32>> = Vec::new();
+        for (row, &place) in places.iter().enumerate() {
+            let number = match key(row) {
+                Some(key) => {
+                    known.resize(known.len().max(key + 1), None);
+                    *known[key].get_or_insert_with(|| new(self, row))
+                }
+                None => new(self, row),
+            };
+            self.dense[place as usize][column as usize] = number;
+        }
+    }
+
+    fn add_texts(&mut self, column: u32, places: &[u32], texts: &Texts) {
+        let key = |row: usize| match texts {
+            _ if !texts.is_valid(row) => Some(0),
+            Texts::Dictionary(coded, _) => Some(coded.keys().value(row) as usize + 1),
+            _ => None,
+        };
+        let new = |all: &mut Self, row| all.new_text(column, texts.get(row).unwrap_or_default());
+        self.add_dense(column, places, key, new);
+    }
+
+    fn add_codes(&mut self, column: u32, places: &[u32], code: impl Fn(usize) -> i8) {
+        let value = |code: i8| if code == NO_CODE { Value::Nil } else { Value::Int(code.into()) };
+        let new =
+            |all: &mut Self, row| all.new_value(column, |out| write_value(out, &value(code(row))));
+        self.add_dense(column, places, |row| Some(usize::from(code(row) as u8)), new);
+    }
+
+    fn add_intrinsics(&mut self, frame: &Frame, places: &[u32]) -> Result<()> {
         let (names, messages) = (frame.texts(Column::Name)?, frame.texts(Column::StatusMessage)?);
         let (kinds, statuses) =
             (frame.small_ints(Column::Kind)?, frame.small_ints(Column::StatusCode)?);
-        let (roots, rows) = (roots_of(frame)?, frame.len());
-        self.add_texts(0..rows, NAME_COLUMN, &names);
-        self.add_codes(rows, STATUS_COLUMN, |row| code_of(statuses, row, 2));
-        self.add_codes(rows, KIND_COLUMN, |row| code_of(kinds, row, 5));
-        self.add_codes(rows, PARENT_COLUMN, |row| -i8::from(roots.value(row)));
-        self.add_texts(0..rows, MESSAGE_COLUMN, &messages);
+        let roots = roots_of(frame)?;
+        self.add_texts(NAME_COLUMN, places, &names);
+        self.add_codes(STATUS_COLUMN, places, |row| code_of(statuses, row, 2));
+        self.add_codes(KIND_COLUMN, places, |row| code_of(kinds, row, 5));
+        self.add_codes(PARENT_COLUMN, places, |row| -i8::from(roots.value(row)));
+        self.add_texts(MESSAGE_COLUMN, places, &messages);
         self.add_root_fields(frame, &roots, &names)
     }
 
@@ -253,7 +272,10 @@ impl FrameFields {
         ] {
             let differs =
                 |&row: &usize| own.and_then(|it| it.get(row)) != of_root.get(row).or(Some(""));
-            self.add_texts(roots.set_indices().filter(differs), column, &of_root);
+            for row in roots.set_indices().filter(differs) {
+                let number = self.new_text(column, of_root.get(row).unwrap_or_default());
+                self.unsorted.push((row as u32, number));
+            }
         }
         Ok(())
     }
@@ -283,74 +305,80 @@ impl FrameFields {
                     // Its lists would be nested too deeply for the format.
                     self.add(row, column, |_| ());
                 } else {
-                    self.add_value(row, column, &Value::Array(values.into()));
+                    self.add(row, column, |out| write_value(out, &Value::Array(values.into())));
                 }
             }
         }
         Ok(())
     }
 
-    /// `owners` has the row of each event or link. It is None for the attributes of spans.
-    fn add_attributes(
+    /// Adds the keys of the events or links in `list` to their spans.
+    fn add_keys(
         &mut self,
-        frame: &Frame,
+        own: &ScopeAttributes,
         names: &mut ColumnNames,
         scope: usize,
-        owners: Option<&[usize]>,
-    ) -> Result<()> {
-        for column in columns_of(frame, ATTRIBUTES[scope].0) {
-            let (key, values) = column?;
-            let (column, values) = (names.number_of(scope, key.as_bytes()), Vector::Typed(values));
-            let present = values.exists();
-            let rows = present.set_indices();
-            match (owners, &values) {
-                (Some(owners), _) => {
-                    rows.for_each(|at| self.add_value(owners[at], column, &Value::Nil))
-                }
-                (None, Vector::Typed(Typed::Text(texts))) => self.add_texts(rows, column, texts),
-                (None, Vector::Typed(Typed::Int(ints))) => {
-                    let key = |row: usize| {
-                        (0..SMALL_INTS).contains(&ints.value(row)).then(|| ints.value(row) as usize)
-                    };
-                    self.add_column(rows, key, |all, row| {
-                        all.add_value(row, column, &values.get(row))
-                    });
-                }
-                (None, _) => rows.for_each(|at| self.add_value(at, column, &values.get(at))),
-            }
+        list: &ListArray,
+    ) {
+        let (owners, mut numbers) = (owners_in(list), Vec::new());
+        for (key, values) in own.keys() {
+            let column = names.number_of(scope, key);
+            let number = self.new_value(column, |out| write_value(out, &Value::Nil));
+            numbers.extend(values.map(|_| number));
         }
-        let Some((messages, number)) = rest_of(frame, ATTRIBUTES[scope].0)? else { return Ok(()) };
-        let messages = messages
-            .as_binary_opt::<i32>()
-            .ok_or_else(|| Error::data("an attribute column does not contain encoded messages"))?;
-        for (at, message) in messages.iter().enumerate() {
-            for pair in key_values(message.unwrap_or_default(), number) {
-                let (column, value) =
-                    (names.number_of(scope, pair.key), pair.value.unwrap_or_default());
-                match (owners, AnyValue::parse(value)) {
-                    (Some(owners), _) => self.add_value(owners[at], column, &Value::Nil),
-                    (None, Ok(AnyValue::String(text))) if text.len() > TEXT_BYTES_MAX => {
-                        self.add(at, column, |out| out.extend_from_slice(LONG_TEXT))
-                    }
-                    (None, Ok(AnyValue::String(text))) => self.add_text(at, column, &utf8(text)),
-                    (None, _) => self.add_value(at, column, &value_of_any(value)),
-                }
-            }
-        }
-        Ok(())
+        let field =
+            |&(at, value): &(u32, u32)| (owners[at as usize] as u32, numbers[value as usize]);
+        self.unsorted.extend(own.cells.iter().map(field));
     }
 
-    /// Sorts the fields by row, with a stable counting sort.
-    fn sort(&mut self, rows: usize) {
-        self.ends = vec![0; rows + 1];
-        self.unsorted.iter().for_each(|it| self.ends[it.0 as usize + 1] += 1);
-        (0..rows).for_each(|row| self.ends[row + 1] += self.ends[row]);
-        self.fields = vec![0; self.unsorted.len()];
-        for (row, number) in std::mem::take(&mut self.unsorted) {
-            let next = &mut self.ends[row as usize];
-            self.fields[*next] = number;
-            *next += 1;
+    /// Adds the values of span attributes, in the order of their numbers.
+    fn add_values(&mut self, own: &ScopeAttributes, names: &mut ColumnNames) {
+        for (key, values) in own.keys() {
+            let column = names.number_of(0, key);
+            for value in values {
+                let value = match value {
+                    AttributeValue::Scalar(Scalar::Text(text)) => {
+                        self.new_text(column, text);
+                        continue;
+                    }
+                    AttributeValue::Scalar(Scalar::Int(number)) => Value::Int(number),
+                    AttributeValue::Scalar(Scalar::Float(number)) => Value::Float(number),
+                    AttributeValue::Scalar(Scalar::Bool(flag)) => Value::Bool(flag),
+                    AttributeValue::Encoded(message) => match AnyValue::parse(message) {
+                        Ok(AnyValue::String(text)) => {
+                            self.new_text(column, &utf8(&text[..text.len().min(VALUE_BYTES_MAX)]));
+                            continue;
+                        }
+                        _ => value_of_any(message),
+                    },
+                    AttributeValue::Missing => Value::Nil,
+                };
+                self.new_value(column, |out| write_value(out, &value));
+            }
         }
+    }
+
+    /// Sorts fields by the place of their row and by column, stably. Each list of rows and values comes with
+    /// the number of its value 0.
+    fn sort(&mut self, lists: [(&[(u32, u32)], u32); 2], places: &[u32]) {
+        let mut starts = vec![0_u32; places.len() + 2];
+        for (row, _) in lists.iter().flat_map(|it| it.0) {
+            starts[places[*row as usize] as usize + 2] += 1;
+        }
+        (1..starts.len()).for_each(|at| starts[at] += starts[at - 1]);
+        self.fields = vec![(0, 0); starts[places.len() + 1] as usize];
+        for (list, first) in lists {
+            for &(row, number) in list {
+                let (next, number) =
+                    (&mut starts[places[row as usize] as usize + 1], first + number);
+                self.fields[*next as usize] = (self.values[number as usize].0, number);
+                *next += 1;
+            }
+        }
+        for own in starts.windows(2) {
+            self.fields[own[0] as usize..own[1] as usize].sort_by_key(|field| field.0);
+        }
+        self.starts = starts;
     }
 }
 

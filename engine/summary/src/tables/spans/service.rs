@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use hashbrown::{HashMap, HashSet};
 use skein_base::error::Result;
 use skein_series::observe::ExampleSpan;
-use skein_spans::value::Value;
+use skein_spans::{TraceId, value::Value};
 
 use super::{
     CLASSES, EXEMPLARS, POSITIONS, SECONDS,
@@ -42,6 +42,15 @@ const ROWS_PER_VALUE_EXEMPLAR: u64 = 128;
 /// The memory of a column, a shape or a dictionary entry, besides its content.
 const ENTRY_BYTES: usize = 64;
 
+/// The fields of a span that have no dictionary.
+#[derive(Clone, Copy)]
+pub(super) struct SpanRow {
+    pub(super) position: u64,
+    pub(super) start_unix_nano: u64,
+    /// Negative if the span has no duration.
+    pub(super) duration_nanos: i64,
+}
+
 /// The rows of a shape. The less memory they take, the more of them share the dictionaries of a batch.
 #[derive(Debug, Default)]
 struct Shape {
@@ -64,13 +73,8 @@ struct Shape {
 impl Shape {
     /// Appends a row without counting it. Returns the memory that this has allocated.
     #[inline]
-    fn write_row(
-        &mut self,
-        position: u64,
-        span: &ExampleSpan,
-        codes: &[u32],
-        inline: &[u8],
-    ) -> usize {
+    fn write_row(&mut self, span: SpanRow, codes: &[u32], inline: &[u8]) -> usize {
+        let position = span.position;
         let capacity = self.bytes.capacity() + self.inline.capacity();
         let is_at_end = span.start_unix_nano.is_multiple_of(SECOND_NANOS);
         let second = 2 * second_of(span.start_unix_nano) as i64 + i64::from(is_at_end);
@@ -153,13 +157,15 @@ impl CodedColumn {
 /// not hashed again.
 pub(super) struct KnownCodes {
     generation: u32,
-    /// By the number of the field: the generation, the position of the dictionary, and the code.
+    /// By the number of the value: the generation, the position of the dictionary, and the code.
     entries: Vec<[u32; 3]>,
+    /// By column: the generation, and the position of the dictionary.
+    columns: Vec<[u32; 2]>,
 }
 
 impl KnownCodes {
-    pub(super) fn new(fields: usize) -> Self {
-        Self { generation: 1, entries: vec![[0; 3]; fields] }
+    pub(super) fn new(values: usize, columns: usize) -> Self {
+        Self { generation: 1, entries: vec![[0; 3]; values], columns: vec![[0; 2]; columns] }
     }
 
     pub(super) fn clear(&mut self) {
@@ -197,12 +203,15 @@ pub(super) struct SealedService {
 }
 
 impl ServiceRows {
-    /// Adds a span. Its `fields` must ascend by column, and `position` from call to call. Errors: `Data`.
-    pub(super) fn add(
+    /// Adds a span. Its `fields` must ascend by column, and its position from call to call. `trace` returns
+    /// the id and the start of its trace. Errors: `Data`.
+    #[inline]
+    pub(super) fn add<'a>(
         &mut self,
-        position: u64,
-        span: ExampleSpan,
-        fields: &[Field<'_>],
+        span: SpanRow,
+        fields: &[Field],
+        value_of: &impl Fn(u32) -> &'a [u8],
+        trace: &dyn Fn() -> (TraceId, i64),
         known: &mut KnownCodes,
     ) -> Result<()> {
         let (key, codes, inline) = &mut self.scratch;
@@ -211,29 +220,35 @@ impl ServiceRows {
         inline.clear();
         let mut has_new_value = false;
         for same in fields.chunk_by(|a, b| a.0 == b.0) {
-            let (column, mut value, number) = same[0];
-            let (mut unshared, repeated): ([u32; 3], Vec<u8>);
-            let mut entry = &mut known.entries[number as usize];
-            if same.len() > 1 {
-                (repeated, unshared) = (of_repeated_key(same)?, [0; 3]);
-                (value, entry) = (repeated.as_slice(), &mut unshared);
-            }
-            let [generation, mut at, code] = *entry;
-            let earlier = (generation == known.generation).then_some(code);
-            if earlier.is_none() {
-                at = *self.columns.entry(column).or_insert_with(|| {
-                    self.dictionaries.push(Dictionary::default());
-                    self.dictionaries.len() as u32 - 1
-                });
-            }
-            let (code, is_new) = self.dictionaries[at as usize].code_of(value, earlier, column);
-            *entry = [known.generation, at, code];
-            if code == INLINE {
-                inline.extend_from_slice(value);
-            } else if is_new {
-                self.memory_bytes += ENTRY_BYTES + value.len();
-                has_new_value = true;
-            }
+            let (column, number) = same[0];
+            let [generation, at, code] = known.entries[number as usize];
+            let is_known = generation == known.generation && same.len() == 1 && code != INLINE;
+            let code = if is_known && self.dictionaries[at as usize].repeat() {
+                code
+            } else {
+                let [generation, at] = &mut known.columns[column as usize];
+                if std::mem::replace(generation, known.generation) != known.generation {
+                    *at = *self.columns.entry(column).or_insert_with(|| {
+                        self.dictionaries.push(Dictionary::default());
+                        self.dictionaries.len() as u32 - 1
+                    });
+                }
+                let all =
+                    (same.len() > 1).then(|| of_repeated_key(same.iter().map(|it| value_of(it.1))));
+                let all = all.transpose()?;
+                let value = all.as_deref().unwrap_or_else(|| value_of(number));
+                let (code, is_new) = self.dictionaries[*at as usize].code_of(value, column);
+                if all.is_none() {
+                    known.entries[number as usize] = [known.generation, *at, code];
+                }
+                if code == INLINE {
+                    inline.extend_from_slice(value);
+                } else if is_new {
+                    self.memory_bytes += ENTRY_BYTES + value.len();
+                    has_new_value = true;
+                }
+                code
+            };
             key.push(if column <= PARENT_COLUMN { code } else { column });
             codes.push(code);
         }
@@ -243,13 +258,14 @@ impl ServiceRows {
                 self.memory_bytes += 4 * (ENTRY_BYTES + size_of_val(&**key));
                 let (constants, beginnings) = (codes.clone(), vec![(0, VARYING); codes.len()]);
                 self.shapes.entry(key.clone()).or_insert(Shape {
+                    bytes: Vec::with_capacity(ENTRY_BYTES),
                     constants,
                     beginnings,
                     ..Shape::default()
                 })
             }
         };
-        self.memory_bytes += shape.write_row(position, &span, codes, inline);
+        self.memory_bytes += shape.write_row(span, codes, inline);
 
         let ((operations, bands), band) =
             (&mut self.with_exemplars, 1 << band_of(span.duration_nanos));
@@ -261,6 +277,10 @@ impl ServiceRows {
                 && self.exemplars <= (self.rows + 2 * ROWS_PER_EXEMPLAR) / ROWS_PER_VALUE_EXEMPLAR
         {
             *bands |= band;
+            let (SpanRow { start_unix_nano, duration_nanos, .. }, (trace, trace_start_unix_nano)) =
+                (span, trace());
+            let span =
+                ExampleSpan { trace, trace_start_unix_nano, start_unix_nano, duration_nanos };
             shape.exemplars.push((shape.rows, span));
             self.exemplars += 1;
             self.memory_bytes += ENTRY_BYTES;
@@ -424,10 +444,9 @@ impl FixedColumns {
 }
 
 /// Returns the stored value of a key that a span has more than once.
-fn of_repeated_key(fields: &[Field<'_>]) -> Result<Vec<u8>> {
-    let values: Option<Vec<Value>> = fields
-        .iter()
-        .map(|it| if it.1 == LONG_TEXT { Ok(None) } else { value_of(it.1) })
+fn of_repeated_key<'a>(stored: impl Iterator<Item = &'a [u8]>) -> Result<Vec<u8>> {
+    let values: Option<Vec<Value>> = stored
+        .map(|it| if it == LONG_TEXT { Ok(None) } else { value_of(it) })
         .collect::<Result<_>>()?;
     let mut out = Vec::new();
     if let Some(mut values) = values {

@@ -15,6 +15,7 @@ use skein_traceql::{FieldExpr, QueryBody};
 
 use super::*;
 use crate::{
+    attributes::FrameAttributes,
     random_blocks::{KEYS, TEXTS, TestSpan, block_of, frames_of, pair, random_block, random_value},
     tables::{
         ChunkParts, TableFilter, TableLimits, TableReader, metrics::as_span_filters, ranges_of,
@@ -37,7 +38,15 @@ impl Table {
         let mut frames = Vec::new();
         for (block, serial) in blocks.iter().zip(0..) {
             for (group, frame) in frames_of(block).await.into_iter().enumerate() {
-                builder.add_frame(serial, block.block().unwrap().meta(), group, &frame).unwrap();
+                builder
+                    .add_frame(
+                        serial,
+                        block.block().unwrap().meta(),
+                        group,
+                        &frame,
+                        &FrameAttributes::of(&frame).unwrap(),
+                    )
+                    .unwrap();
                 frames.push(frame);
             }
         }
