@@ -32,7 +32,7 @@ use super::{
 /// The environment variable with the endpoint. An argument overrides it.
 const ENDPOINT_VARIABLE: &str = "SKEIN_OTLP_URL";
 const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:4318";
-/// Largest request. Receivers take 4 MiB over gRPC unless they are told otherwise.
+/// Largest request. By default, Tempo and the collector accept 4 MiB over gRPC.
 const REQUEST_BYTES_MAX: usize = 4_000_000;
 /// A cluster answers only after writing its log, which it does five times a second. So small
 /// requests must be sent many at a time. Large ones must not, or they would run into rate limits.

@@ -11,7 +11,7 @@ use skein_compact::{TenantCompaction, keep::KeepRule};
 use skein_engine::sql::SqlLimits;
 use skein_frontend::settings::QueryLimits;
 use skein_generator::settings::GeneratorOverrides;
-use skein_ingest::limits::{IngestionLimits, RATE_LIMIT_BYTES_DEFAULT};
+use skein_ingest::limits::{IngestionLimits, REQUEST_BYTES_DEFAULT};
 
 use super::{keep_rules, user_overrides::UserOverridesSection};
 
@@ -96,7 +96,7 @@ impl LimitsSection {
             // If only the rate is set, limit the burst too. With an unlimited burst, the rate would
             // never limit anything.
             burst_size_bytes: match burst {
-                0 if rate > 0 => rate.max(RATE_LIMIT_BYTES_DEFAULT),
+                0 if rate > 0 => rate.max(REQUEST_BYTES_DEFAULT),
                 burst => unlimited(burst),
             },
             shared_rate_bytes: 0,
@@ -154,8 +154,8 @@ mod shared {
 pub struct IngestionSection {
     /// Uncompressed protobuf bytes per second. 0 means no limit and is the default in Skein.
     pub rate_limit_bytes: u64,
-    /// Bytes that may arrive at once. 0 is the default in Skein. It means no limit, or Tempo's
-    /// default if the rate is limited.
+    /// Bytes that may arrive at once. 0 is the default in Skein. It means no limit, or at least
+    /// the largest default request if the rate is limited.
     pub burst_size_bytes: u64,
     /// Whether the rate is that of each distributor or of all together. As in Tempo, the value for
     /// a single tenant has no effect.

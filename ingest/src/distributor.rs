@@ -186,6 +186,8 @@ impl Distributor {
 
         let room = self.room_for(tenant, bytes).await.inspect_err(|_| {
             self.metrics.discarded_spans("too_many_inflight_bytes", tenant).inc_by(spans);
+            // Otherwise the retries of an outage would use up the rate that the backlog needs.
+            self.limiter.refund(tenant, bytes);
         })?;
 
         // Use a task of its own, which goes on if the client leaves. If a push ended after logging
@@ -208,7 +210,7 @@ impl Distributor {
     }
 
     /// Waits until a further `bytes` may be on their way to the sink. Errors: `Exhausted` after
-    /// `inflight_wait`, `Unavailable` if too many requests wait.
+    /// `inflight_wait`; `Unavailable` if too many requests wait, or if clients get no retry delay.
     async fn room_for(&self, tenant: &TenantId, bytes: u64) -> Result<OwnedSemaphorePermit> {
         // One permit per byte. A request that is larger than the limit takes all permits, so that
         // it can pass at all.
@@ -219,12 +221,17 @@ impl Distributor {
         }
         let _waiting = self.arriving.try_claim(bytes).ok_or_else(no_memory)?;
         let room = self.room.clone().acquire_many_owned(permits);
-        match tokio::time::timeout(self.settings.inflight_wait, room).await {
-            Ok(Ok(room)) => Ok(room),
-            _ => Err(Error::exhausted(format!(
-                "too many bytes in flight (limit {limit}) while adding {bytes} bytes for user {tenant}"
-            ))),
+        if let Ok(Ok(room)) = tokio::time::timeout(self.settings.inflight_wait, room).await {
+            return Ok(room);
         }
+        let error = Error::exhausted(format!(
+            "too many bytes in flight (limit {limit}) while adding {bytes} bytes for user {tenant}"
+        ));
+        // Without a retry delay, gRPC exporters drop the spans. That is meant for rate limits only.
+        Err(match self.retry_after(tenant, &error) {
+            Some(_) => error,
+            None => Error::unavailable(error.message()),
+        })
     }
 }
 

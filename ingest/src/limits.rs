@@ -6,8 +6,9 @@ use std::{collections::HashMap, time::Duration};
 use parking_lot::Mutex;
 use skein_base::tenant::TenantId;
 
-/// The default of `ingestion.rate_limit_bytes` and `ingestion.burst_size_bytes`, as in Tempo 3.x.
-pub const RATE_LIMIT_BYTES_DEFAULT: u64 = 30_000_000;
+/// The default size limit of an OTLP request, and the default burst. A collector with a backlog
+/// merges 8,192 spans or more into a batch, and drops the batch if it is rejected for its size.
+pub const REQUEST_BYTES_DEFAULT: u64 = 32 << 20;
 
 /// At this number of buckets, full ones are dropped, because a full bucket is the same as a new
 /// one. If none is full, all are dropped, and each tenant gets a new burst.
@@ -34,8 +35,8 @@ pub struct IngestionLimits {
 impl Default for IngestionLimits {
     fn default() -> Self {
         Self {
-            rate_limit_bytes: RATE_LIMIT_BYTES_DEFAULT,
-            burst_size_bytes: RATE_LIMIT_BYTES_DEFAULT,
+            rate_limit_bytes: REQUEST_BYTES_DEFAULT,
+            burst_size_bytes: REQUEST_BYTES_DEFAULT,
             shared_rate_bytes: 0,
             retry_info_enabled: true,
             shard_size: 0,
@@ -122,6 +123,13 @@ impl RateLimiter {
             bucket.tokens -= bytes as f64;
         }
         allowed
+    }
+
+    /// Returns `bytes` to the tenant's bucket. The next refill caps it at the burst.
+    pub fn refund(&self, tenant: &TenantId, bytes: u64) {
+        if let Some(bucket) = self.buckets.lock().get_mut(tenant) {
+            bucket.tokens += bytes as f64;
+        }
     }
 }
 

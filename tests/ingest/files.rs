@@ -691,7 +691,7 @@ fn requests_larger_than_receivers_take_arrive_in_parts() {
         span.attributes = vec![attribute("text", text(&"long ".repeat(400)))];
         span
     };
-    // The request has 10 MB, but gRPC servers accept 4 MiB.
+    // The request has 10 MB, but many gRPC servers accept only 4 MiB.
     let request = otlp::request("large", (1..=5_000).map(span).collect());
     let path = loader.write("large.pb", &request.encode_to_vec());
     let endpoint = format!("grpc://{}", loader.client().addresses.otlp_grpc);

@@ -183,3 +183,22 @@ fn retry_info_is_sent_only_if_it_is_enabled() {
     assert_eq!(retry_after(false, Error::exhausted("")), None);
     assert_eq!(retry_after(true, Error::unavailable("")), None);
 }
+
+#[tokio::test]
+async fn backpressure_is_retryable_and_uses_none_of_the_rate() {
+    let limits = IngestionLimits {
+        rate_limit_bytes: 0,
+        burst_size_bytes: 200,
+        retry_info_enabled: false,
+        ..IngestionLimits::default()
+    };
+    let fixture = fixture(limits, 100);
+    let first = fixture.spawn_push(100).await;
+    for _ in 0..2 {
+        assert_eq!(fixture.push(100, 1).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    }
+    fixture.sink.open.add_permits(1);
+    first.await.unwrap().unwrap();
+    fixture.push(100, 1).await.unwrap();
+    assert_eq!(fixture.push(1, 1).await.unwrap_err().kind(), ErrorKind::Exhausted);
+}

@@ -1,7 +1,7 @@
-//! Bodies of HTTP requests. Reading has a size limit. Large bodies are decompressed and parsed on
-//! other threads than those of the network.
+//! Bodies of HTTP requests and messages of unary gRPC calls. Reading has a size limit. Large bodies are
+//! decompressed and parsed on other threads than those of the network.
 
-use std::sync::LazyLock;
+use std::{sync::LazyLock, time::Duration};
 
 use axum::{
     body::{Body, HttpBody},
@@ -10,9 +10,14 @@ use axum::{
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use skein_base::error::{Error, Result};
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
 
-use super::{Receiver, encoding, endpoints::drain, size_limit::report_body};
+use super::{
+    Receiver, encoding,
+    endpoints::drain,
+    grpc::FRAME_HEAD_BYTES,
+    size_limit::{reject_message, report_body},
+};
 use crate::{budget::Claim, distributor::no_memory};
 
 /// One turn per processor to decode a large body. Its decompressed bytes are counted only
@@ -26,18 +31,21 @@ const RESERVED_BYTES_MAX: u64 = 4 << 20;
 /// The smallest body that is handled on another thread.
 const BLOCKING_BYTES_MIN: usize = 64 << 10;
 
+/// How long a unary call may stay open after its message, before the message is stored anyway.
+const CALL_END_WAIT: Duration = Duration::from_secs(1);
+
 /// The body of a request as the client sent it, perhaps compressed.
 pub(super) struct Compressed {
     /// The bytes that arrived.
-    pub(super) bytes: Bytes,
-    /// The value of `Content-Encoding`. Empty if the body is not compressed.
+    bytes: Bytes,
+    /// The value of `Content-Encoding` or `grpc-encoding`. Empty if the body is not compressed.
     encoding: String,
     _claim: Claim,
 }
 
 impl Compressed {
     /// Reads a body of up to `bytes_max` bytes. Errors: `Invalid`; `Unavailable` if the memory for
-    /// requests is full.
+    /// requests is full or the connection breaks.
     pub(super) async fn read(
         receiver: &Receiver,
         headers: &HeaderMap,
@@ -51,9 +59,7 @@ impl Compressed {
         let mut bytes =
             Vec::with_capacity(body.size_hint().lower().min(RESERVED_BYTES_MAX) as usize);
         while let Some(frame) = body.frame().await {
-            let frame = frame
-                .map_err(|error| Error::invalid("reading the request body").with_source(error))?;
-            let Ok(piece) = frame.into_data() else { continue };
+            let Ok(piece) = frame.map_err(interrupted)?.into_data() else { continue };
             if claim.bytes() + piece.len() as u64 > bytes_max as u64 {
                 return Err(report_body(Error::invalid(encoding::TOO_LARGE), bytes_max));
             }
@@ -70,9 +76,69 @@ impl Compressed {
         Ok(Self { bytes: bytes.into(), encoding: encoding.unwrap_or_default(), _claim: claim })
     }
 
+    /// Reads the message of a unary gRPC call, of up to `bytes_max` bytes. `encoding` applies if
+    /// the message is marked as compressed. Errors: like [`Self::read`], but `Exhausted` above the
+    /// limit.
+    pub(super) async fn read_message(
+        receiver: &Receiver,
+        encoding: &str,
+        mut body: tonic::body::Body,
+        bytes_max: usize,
+    ) -> Result<Self> {
+        let malformed =
+            || Error::invalid("the call must have exactly one well-formed gRPC message");
+        let (mut claim, mut bytes) = (receiver.distributor.arriving().claim(0), Vec::<u8>::new());
+        let (flag, call_bytes) = loop {
+            let frame = body.frame().await.ok_or_else(malformed)?;
+            let Ok(piece) = frame.map_err(interrupted)?.into_data() else { continue };
+            if !claim.try_grow(piece.len() as u64) {
+                return Err(no_memory());
+            }
+            bytes.extend_from_slice(&piece);
+            let Some(&[flag, length @ ..]) = bytes.first_chunk::<FRAME_HEAD_BYTES>() else {
+                continue;
+            };
+            let size = u32::from_be_bytes(length) as usize;
+            if size > bytes_max {
+                return Err(reject_message(Some(size), bytes_max));
+            }
+            let Some(missing @ 1..) = (FRAME_HEAD_BYTES + size).checked_sub(bytes.len()) else {
+                break (flag, FRAME_HEAD_BYTES + size);
+            };
+            if bytes.len() == piece.len() {
+                bytes.reserve_exact(missing.min(RESERVED_BYTES_MAX as usize));
+            }
+        };
+        let has_more = match timeout(CALL_END_WAIT, body.frame()).await {
+            Ok(Some(Ok(frame))) => frame.data_ref().is_some_and(|data| !data.is_empty()),
+            _ => false,
+        };
+        let encoding = match (flag, encoding) {
+            _ if has_more || bytes.len() > call_bytes => return Err(malformed()),
+            (0, _) => String::new(),
+            (1, name) if name != "identity" => name.to_owned(),
+            _ => return Err(malformed()),
+        };
+        Ok(Self { bytes: Bytes::from(bytes).slice(FRAME_HEAD_BYTES..), encoding, _claim: claim })
+    }
+
+    /// Returns the decompressed bytes of a gRPC message. Errors: `Invalid`; `Exhausted` above
+    /// `bytes_max`.
+    pub(super) fn inflate_message(self, bytes_max: usize) -> Result<Bytes> {
+        encoding::inflate(&self.encoding, self.bytes, bytes_max).map_err(|error| {
+            let is_too_large = error.message() == encoding::TOO_LARGE;
+            if is_too_large { reject_message(None, bytes_max) } else { error }
+        })
+    }
+
     /// Returns true if the body is not compressed.
     pub(super) fn is_plain(&self) -> bool {
         self.encoding.is_empty()
+    }
+
+    /// Returns the bytes that arrived, which the distributor counts from now on.
+    pub(super) fn into_bytes(self) -> Bytes {
+        self.bytes
     }
 
     /// Returns the decompressed bytes, at most `bytes_max`. Errors: `Invalid`.
@@ -109,4 +175,9 @@ impl Compressed {
             .map_err(|error| Error::internal("decoding a request body").with_source(error))?;
         decoded
     }
+}
+
+/// Returns the error for a body that did not arrive whole. The request itself may be valid.
+fn interrupted(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::unavailable("reading the request body").with_source(error)
 }

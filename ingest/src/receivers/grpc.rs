@@ -8,18 +8,19 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture, stream};
-use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
+use http_body_util::StreamBody;
 use hyper::body::Frame;
-use skein_base::error::Error;
 use tonic::{
     Status,
     body::Body,
     codec::CompressionEncoding,
     codegen::{Service, http},
-    server::{Grpc, UnaryService},
+    server::Grpc,
 };
 
-use super::{encoding, endpoints, raw_codec::RawCodec, size_limit, status};
+use super::{
+    Receiver, Refusal, body::Compressed, encoding, endpoints, raw_codec::RawCodec, status,
+};
 
 /// The header that names the compression of a message.
 pub(super) const ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
@@ -56,7 +57,7 @@ impl<A: Answer> Service<http::Request<axum::body::Body>> for GrpcService<A> {
     }
 }
 
-/// Returns a tonic server for one method. It refuses messages of more than `message_bytes_max`
+/// Returns a tonic server for a streaming method. It refuses messages of more than `message_bytes_max`
 /// bytes, uncompressed.
 pub(super) fn server(message_bytes_max: usize) -> Grpc<RawCodec> {
     Grpc::new(RawCodec)
@@ -65,28 +66,47 @@ pub(super) fn server(message_bytes_max: usize) -> Grpc<RawCodec> {
         .max_decoding_message_size(message_bytes_max)
 }
 
-/// Answers a unary call with `service`, which receives the message uncompressed.
-pub(super) async fn unary<S: UnaryService<Bytes, Response = Bytes>>(
-    service: S,
+/// Answers a unary call with `handle`, which receives the headers and the uncompressed message.
+/// Tonic would decompress the message on a network thread, and only gzip and zstd.
+pub(super) async fn unary<F: Future<Output = Result<Bytes, Refusal>>>(
+    receiver: &Receiver,
     request: http::Request<Body>,
-    message_bytes_max: usize,
+    bytes_max: usize,
+    handle: impl FnOnce(http::HeaderMap, Bytes) -> F,
 ) -> http::Response<Body> {
-    let mut grpc = server(message_bytes_max);
-    let encoding = request.headers().get(ENCODING).cloned();
-    let response = match encoding.as_ref().map(http::HeaderValue::as_bytes) {
-        None | Some(b"identity" | b"gzip" | b"zstd") => grpc.unary(service, request).await,
-        // Tonic is set up for gzip and zstd only, so decompress the message here.
-        Some(encoding) => {
-            match inflated(request, &String::from_utf8_lossy(encoding), message_bytes_max).await {
-                Ok(request) => grpc.unary(service, request).await,
-                Err(status) => status.into_http(),
-            }
-        }
+    let (parts, body) = request.into_parts();
+    let name = parts.headers.get(ENCODING).map_or(&b"identity"[..], http::HeaderValue::as_bytes);
+    let name = String::from_utf8_lossy(name).into_owned();
+    let mut response = if name == "identity" || encoding::SUPPORTED.contains(&name.as_str()) {
+        let handling = async {
+            let message = Compressed::read_message(receiver, &name, body, bytes_max).await?;
+            let message = if message.is_plain() {
+                message.into_bytes()
+            } else {
+                message.work(move |message| message.inflate_message(bytes_max)).await?
+            };
+            handle(parts.headers, message).await
+        };
+        handling.await.map_or_else(|refusal| status::grpc(&refusal).into_http(), success)
+    } else {
+        let supported = encoding::SUPPORTED.join(", ");
+        Status::unimplemented(format!("unsupported grpc-encoding: {name}, supported: {supported}"))
+            .into_http()
     };
-    let mut response = Status::from_header_map(response.headers())
-        .and_then(|status| size_limit::replace_status(&status, message_bytes_max))
-        .map_or(response, Status::into_http);
     response.headers_mut().insert(ACCEPT_ENCODING, ACCEPTED_ENCODINGS);
+    response
+}
+
+/// Returns the response of a unary call that has succeeded with `message`.
+fn success(message: Bytes) -> http::Response<Body> {
+    let data = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let mut trailers = http::HeaderMap::new();
+    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+    let frames = [Frame::data(Bytes::from(data)), Frame::trailers(trailers)];
+    let frames = stream::iter(frames.map(Ok::<_, Infallible>));
+    let mut response = http::Response::new(Body::new(StreamBody::new(frames)));
+    let content_type = http::HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
     response
 }
 
@@ -103,54 +123,4 @@ pub(super) async fn refuse_other_call(
     }
     endpoints::drain(request.into_body(), message_bytes_max).await;
     endpoints::refusal(http::StatusCode::UNSUPPORTED_MEDIA_TYPE, sentence).map(Body::new)
-}
-
-/// Returns the same request with its message decompressed. Errors: `Unimplemented` for an unknown
-/// encoding, `ResourceExhausted` for more than `message_bytes_max`, `InvalidArgument` for bytes
-/// that cannot be decoded.
-async fn inflated(
-    request: http::Request<Body>,
-    encoding: &str,
-    message_bytes_max: usize,
-) -> Result<http::Request<Body>, Status> {
-    if !encoding::SUPPORTED.contains(&encoding) {
-        let supported = encoding::SUPPORTED.join(", ");
-        return Err(Status::unimplemented(format!(
-            "unsupported grpc-encoding: {encoding}, supported: {supported}"
-        )));
-    }
-    let (mut parts, body) = request.into_parts();
-    parts.headers.remove(ENCODING);
-    let body = Limited::new(body, message_bytes_max.saturating_add(FRAME_HEAD_BYTES))
-        .collect()
-        .await
-        .map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                size_limit::reject_message(None, message_bytes_max)
-            } else {
-                Status::from_error(error)
-            }
-        })?;
-    let frame = body.to_bytes();
-    let (head, message) = match frame.first_chunk::<FRAME_HEAD_BYTES>() {
-        Some(&[1, length @ ..])
-            if u32::from_be_bytes(length) as usize == frame.len() - FRAME_HEAD_BYTES =>
-        {
-            let message =
-                encoding::inflate(encoding, frame.slice(FRAME_HEAD_BYTES..), message_bytes_max)
-                    .map_err(|error: Error| {
-                        if error.message() == encoding::TOO_LARGE {
-                            size_limit::reject_message(None, message_bytes_max)
-                        } else {
-                            status::grpc(&error.into())
-                        }
-                    })?;
-            let length = (message.len() as u32).to_be_bytes();
-            ([&[0], &length[..]].concat().into(), message)
-        }
-        // The message is not compressed after all, or there is none. Tonic handles both cases.
-        _ => (Bytes::new(), frame),
-    };
-    let frames = [head, message].map(|bytes| Ok::<_, Infallible>(Frame::data(bytes)));
-    Ok(http::Request::from_parts(parts, Body::new(StreamBody::new(stream::iter(frames)))))
 }

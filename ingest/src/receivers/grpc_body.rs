@@ -1,4 +1,4 @@
-//! Counts the message that is arriving on a gRPC call against the memory for requests.
+//! Counts the message that is arriving on a gRPC stream against the memory for requests.
 //!
 //! A message without room is refused at once. If it waited instead, its unread bytes would use up
 //! the window of its HTTP/2 connection, and messages that have room could not arrive either.

@@ -15,8 +15,8 @@
 //! | [`json`] | converts OTLP JSON to OTLP protobuf |
 //! | `serving` | runs the servers of all protocols and stops them |
 //! | `grpc`, [`raw_codec`] | handle gRPC calls without decoding their messages |
-//! | `grpc_body` | counts the memory of gRPC messages while they arrive |
-//! | `body`, `plain` | reads bodies of HTTP requests; writes answers in plain text |
+//! | `grpc_body` | counts the memory of streamed gRPC messages while they arrive |
+//! | `body`, `plain` | reads HTTP bodies and unary gRPC messages; writes answers in plain text |
 //! | [`encoding`] | decompresses requests, up to a size limit |
 //! | `size_limit` | reports requests above that limit |
 //! | [`cors`] | which web pages may send traces |

@@ -17,7 +17,7 @@ use super::{
     otlp_http,
     serving::{self, Port},
 };
-use crate::distributor::Distributor;
+use crate::{distributor::Distributor, limits::REQUEST_BYTES_DEFAULT};
 
 /// Where and how OTLP is received.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ pub struct OtlpSettings {
 }
 
 impl Default for OtlpSettings {
-    /// Returns the collector's ports and limits, and Tempo's stop timeout.
+    /// Returns the collector's ports, and Tempo's stop timeout.
     fn default() -> Self {
         Self {
             grpc_endpoint: Some("localhost:4317".into()),
@@ -60,8 +60,8 @@ impl Default for OtlpSettings {
             http_tls: None,
             grpc_timeouts: Timeouts::GRPC,
             http_timeouts: Timeouts::HTTP,
-            grpc_message_bytes_max: 4 << 20,
-            http_body_bytes_max: 20 << 20,
+            grpc_message_bytes_max: REQUEST_BYTES_DEFAULT as usize,
+            http_body_bytes_max: REQUEST_BYTES_DEFAULT as usize,
             http_traces_path: "/v1/traces".into(),
             http_cors: Cors::default(),
             multitenancy_enabled: false,

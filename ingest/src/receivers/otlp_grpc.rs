@@ -4,10 +4,9 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
-use tonic::{Request, Response, Status, body::Body, codegen::http, server::UnaryService};
+use tonic::{Status, body::Body, codegen::http};
 
 use super::{
     Receiver, accepted,
@@ -15,7 +14,6 @@ use super::{
     grpc::{self, Answer},
     grpc_body::counted,
     otel_arrow::{self, OtelArrow},
-    status,
 };
 use crate::distributor::Source;
 
@@ -53,8 +51,12 @@ impl Answer for OtlpGrpc {
         let Self { receiver, message_bytes_max, endpoints, otel_arrow } = self;
         Box::pin(async move {
             if request.uri().path() == EXPORT_PATH {
-                let request = counted(&receiver, request);
-                return grpc::unary(Export(receiver), request, message_bytes_max).await;
+                let receiver = &*receiver;
+                let export = move |headers: http::HeaderMap, message| async move {
+                    let received = receiver.receive(SOURCE, &headers, message).await;
+                    received.map(|rejected| accepted::protobuf(&rejected))
+                };
+                return grpc::unary(receiver, request, message_bytes_max, export).await;
             }
             if request.uri().path() == otel_arrow::PATH {
                 return otel_arrow.answer(counted(&receiver, request)).await;
@@ -66,24 +68,6 @@ impl Answer for OtlpGrpc {
             endpoints::drain(request.into_body(), message_bytes_max).await;
             let status = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
             endpoints::refusal(status, &endpoints.answer_to_http_on_grpc_port()).map(Body::new)
-        })
-    }
-}
-
-struct Export(Arc<Receiver>);
-
-impl UnaryService<Bytes> for Export {
-    type Response = Bytes;
-    type Future = BoxFuture<'static, Result<Response<Bytes>, Status>>;
-
-    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let receiver = self.0.clone();
-        Box::pin(async move {
-            let (metadata, _, message) = request.into_parts();
-            let received = receiver.receive(SOURCE, metadata.as_ref(), message).await;
-            received
-                .map(|rejected| Response::new(accepted::protobuf(&rejected)))
-                .map_err(|refusal| status::grpc(&refusal))
         })
     }
 }

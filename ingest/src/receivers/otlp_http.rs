@@ -154,7 +154,7 @@ async fn message(
 ) -> Result<Bytes> {
     let body = Compressed::read(receiver, headers, body, body_bytes_max).await?;
     if body.is_plain() && media_type == MediaType::Protobuf {
-        return Ok(body.bytes);
+        return Ok(body.into_bytes());
     }
     body.work(move |body| {
         let body = body.inflate(body_bytes_max)?;

@@ -7,24 +7,24 @@ use parking_lot::Mutex;
 use skein_base::{clock::Stopwatch, error::Error};
 use tonic::{Code, Status};
 
-use super::encoding;
+use super::{encoding, status};
 
 /// The minimum time between two warnings for the same transport.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Logs the rejection of a gRPC message, and returns its status. The size is unknown if
+/// Logs the rejection of a gRPC message, and returns its error. The size is unknown if
 /// decompression stopped at the limit.
-pub(super) fn reject_message(size_bytes: Option<usize>, limit_bytes: usize) -> Status {
+pub(super) fn reject_message(size_bytes: Option<usize>, limit_bytes: usize) -> Error {
     static LAST_WARNING: Mutex<Option<Stopwatch>> = Mutex::new(None);
     warn(&LAST_WARNING, "grpc", size_bytes, limit_bytes);
     let size = size_bytes.map(|bytes| format!(": it has {bytes} bytes")).unwrap_or_default();
-    Status::resource_exhausted(format!(
+    Error::exhausted(format!(
         "grpc: received message larger than max ({limit_bytes} bytes){size}; send smaller \
          batches, or raise the receiver's max_recv_msg_size_mib"
     ))
 }
 
-/// Calls [`reject_message`] if `status` is tonic's for a message above the limit. Tonic returns
+/// Calls [`reject_message`] if tonic has ended a stream for a message above the limit. It returns
 /// `OutOfRange`, which OTLP clients would retry for ever. It reports the size, and an overflow
 /// during decompression, only as text.
 pub(super) fn replace_status(status: &Status, limit_bytes: usize) -> Option<Status> {
@@ -33,7 +33,7 @@ pub(super) fn replace_status(status: &Status, limit_bytes: usize) -> Option<Stat
         Code::ResourceExhausted if status.message().starts_with("Error decompressing") => None,
         _ => return None,
     };
-    Some(reject_message(size_bytes, limit_bytes))
+    Some(status::grpc(&reject_message(size_bytes, limit_bytes).into()))
 }
 
 /// Logs `error` if it rejects an HTTP body for its size. Returns it unchanged, since its text is

@@ -164,7 +164,7 @@ mod soak {
         let answers = wait(join_all((0..160).map(send)));
         let refusals: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
         assert!(refusals.len() < 160 && refusals.iter().all(|it| it.retryable), "{refusals:?}");
-        // The largest body that the port takes passes too, although it fills the memory for requests.
+        // A body of 20 MB passes too, although it fills the memory for requests.
         wait(deliver(client, "t0", 160, 20 * SPANS));
         assert_eq!(count(client, "t0"), (160 - refusals.len() as u64) * 4 * SPANS + 20 * SPANS);
         assert_within_limit(&server, "160 requests of 4 MB at once");

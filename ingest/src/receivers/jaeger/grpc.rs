@@ -4,14 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use tonic::{Request, Response, Status, body::Body, codegen::http, server::UnaryService};
+use tonic::{body::Body, codegen::http};
 
 use super::{
     super::{
         Receiver,
         grpc::{self, Answer},
-        grpc_body::counted,
-        status,
     },
     RECEIVER,
 };
@@ -46,30 +44,16 @@ impl Answer for JaegerGrpc {
         let Self { receiver, message_bytes_max } = self;
         Box::pin(async move {
             if request.uri().path() == POST_SPANS {
-                let request = counted(&receiver, request);
-                return grpc::unary(PostSpans(receiver), request, message_bytes_max).await;
+                let receiver = &*receiver;
+                let post = move |headers: http::HeaderMap, message: Bytes| async move {
+                    let mut builder = RequestBuilder::default();
+                    protobuf::read(&message, &mut builder);
+                    let received = receiver.receive_mapped(SOURCE, &headers, builder.build());
+                    received.await.map(|()| Bytes::new())
+                };
+                return grpc::unary(receiver, request, message_bytes_max, post).await;
             }
             grpc::refuse_other_call(request, WHAT_IT_TAKES, message_bytes_max).await
-        })
-    }
-}
-
-struct PostSpans(Arc<Receiver>);
-
-impl UnaryService<Bytes> for PostSpans {
-    type Response = Bytes;
-    type Future = BoxFuture<'static, Result<Response<Bytes>, Status>>;
-
-    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let receiver = self.0.clone();
-        Box::pin(async move {
-            let (metadata, _, message) = request.into_parts();
-            let mut builder = RequestBuilder::default();
-            protobuf::read(&message, &mut builder);
-            match receiver.receive_mapped(SOURCE, metadata.as_ref(), builder.build()).await {
-                Ok(()) => Ok(Response::new(Bytes::new())),
-                Err(refusal) => Err(status::grpc(&refusal)),
-            }
         })
     }
 }

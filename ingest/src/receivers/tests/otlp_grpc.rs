@@ -69,11 +69,11 @@ async fn grpc_message_above_the_limit_is_exhausted_also_when_compressed() {
 }
 
 #[tokio::test]
-async fn grpc_default_limit_is_four_mebibytes() {
+async fn grpc_default_limit_is_32_mebibytes() {
     let fixture = serve(false).await;
-    fixture.export(request_named(&"x".repeat((4 << 20) - 100)), &[], None).await.unwrap();
+    fixture.export(request_named(&"x".repeat((32 << 20) - 100)), &[], None).await.unwrap();
     assert_eq!(
-        fixture.export(request_named(&"x".repeat(4 << 20)), &[], None).await.unwrap_err().code(),
+        fixture.export(request_named(&"x".repeat(32 << 20)), &[], None).await.unwrap_err().code(),
         Code::ResourceExhausted
     );
 }
@@ -216,6 +216,32 @@ async fn grpc_refuses_compressions_that_it_cannot_read_for_good() {
     assert!(bomb.len() < 1000);
     for message in [bomb, vec![0; 2000]] {
         assert_eq!(export_encoded(&fixture, "snappy", &message).await.0, Code::ResourceExhausted);
+    }
+    assert_eq!(fixture.requests(), []);
+}
+
+#[tokio::test]
+async fn grpc_message_is_read_however_it_is_cut_and_refused_if_it_is_malformed() {
+    let fixture = serve(false).await;
+    let send = async |bytes: &[u8], piece: usize| {
+        let frame = |piece: &[u8]| hyper::body::Frame::data(Bytes::copy_from_slice(piece));
+        let frames: Vec<Result<_>> = bytes.chunks(piece).map(frame).map(Ok).collect();
+        let body = http_body_util::StreamBody::new(futures::stream::iter(frames));
+        let path = "opentelemetry.proto.collector.trace.v1.TraceService/Export";
+        let call = http::Request::post(format!("http://{}/{path}", fixture.grpc))
+            .header("content-type", "application/grpc")
+            .body(tonic::body::Body::new(body));
+        let response = connect(fixture.grpc).await.oneshot(call.unwrap()).await.unwrap();
+        tonic::Status::from_header_map(response.headers()).map_or(Code::Ok, |it| it.code())
+    };
+    let call = [&[0, 0, 0, 0, request().len() as u8][..], &request()].concat();
+    for piece in [1, 4, 5, 6, call.len()] {
+        assert_eq!(send(&call, piece).await, Code::Ok, "pieces of {piece}");
+        assert_eq!(fixture.sink.requests.lock().pop().unwrap().1, request());
+    }
+    let flagged = |flag: u8| [&[flag][..], &call[1..]].concat();
+    for malformed in [Vec::new(), call[..9].to_vec(), call.repeat(2), flagged(1), flagged(2)] {
+        assert_eq!(send(&malformed, 1000).await, Code::InvalidArgument, "{malformed:?}");
     }
     assert_eq!(fixture.requests(), []);
 }

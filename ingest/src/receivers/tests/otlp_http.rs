@@ -232,14 +232,14 @@ async fn http_body_above_the_limit_is_400_compressed_or_not() {
 }
 
 #[tokio::test]
-async fn http_default_limit_is_twenty_mebibytes() {
+async fn http_default_limit_is_32_mebibytes() {
     let fixture = serve(false).await;
     assert_eq!(
-        fixture.post(PROTOBUF, request_named(&"x".repeat((20 << 20) - 100))).await.status,
+        fixture.post(PROTOBUF, request_named(&"x".repeat((32 << 20) - 100))).await.status,
         StatusCode::OK
     );
     assert_eq!(
-        fixture.post(PROTOBUF, request_named(&"x".repeat(20 << 20))).await.status,
+        fixture.post(PROTOBUF, request_named(&"x".repeat(32 << 20))).await.status,
         StatusCode::BAD_REQUEST
     );
 }
