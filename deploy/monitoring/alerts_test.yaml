@@ -174,6 +174,19 @@ tests:
             exp_annotations: { summary: 'Schedulers are running, but none can write its heartbeat to the bucket. Indexing, retention and deletions may have stopped.', runbook_url: 'docs/runbooks/alerts.md#skeinschedulerinactive' }
           - exp_labels: { namespace: c, severity: critical }
             exp_annotations: { summary: 'Schedulers are running, but none can write its heartbeat to the bucket. Indexing, retention and deletions may have stopped.', runbook_url: 'docs/runbooks/alerts.md#skeinschedulerinactive' }
+  # A single permanent refusal fires. Retried requests and other signals do not.
+  - interval: 1m
+    input_series:
+      - { series: 'skein_receiver_refused_requests_total{permanent="true",reason="too_large"}', values: 0x9 1x30 }
+      - { series: 'skein_receiver_refused_requests_total{permanent="true",reason="unsupported"}', values: 0+9x40 }
+      - { series: 'skein_receiver_refused_requests_total{permanent="false",reason="unavailable"}', values: 0+9x40 }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: SkeinExportersDropSpans
+        exp_alerts:
+          - exp_labels: { reason: too_large, severity: warning }
+            exp_annotations: { summary: 'Requests were rejected permanently, so exporters dropped their spans: too_large.', runbook_url: 'docs/runbooks/alerts.md#skeinexportersdropspans' }
+      - { eval_time: 30m, alertname: SkeinExportersDropSpans, exp_alerts: [] }
   # In b, only some spans are rejected.
   - interval: 1m
     input_series:

@@ -42,6 +42,7 @@ def lines(by: str, how: str = "rate", **metrics: str) -> list[tuple[str, str]]:
 SPANS = ("Spans received", "spans/s", rate("tempo_distributor_spans_received_total", "tenant"))
 BYTES = ("Bytes received", "Bps", rate("tempo_distributor_bytes_received_total", "tenant"))
 REFUSED = ("Discarded spans", "spans/s", rate("tempo_discarded_spans_total", "tenant, reason"))
+REFUSED_REQUESTS = ("Rejected requests", "reqps", rate("skein_receiver_refused_requests_total", "reason, permanent"))
 PUSHES = ("Write latency", "s", quantiles("tempo_distributor_push_duration_seconds"))
 PROTOCOLS = ("Spans by protocol", "spans/s", rate("tempo_receiver_accepted_spans", "receiver, transport"))
 TO_INGESTERS = ("Requests to ingesters", "reqps", rate("tempo_distributor_ingester_appends_total", "ingester"))
@@ -144,7 +145,7 @@ DASHBOARDS = {
     "retention": ("Skein / Retention and deletions", "What is stored, what expires, and requests to delete or mask traces.", None, RETENTION),
     "rules": ("Skein / Rules", "Alerting and recording rules, and the delivery of their results.", "all|query-frontend|read|scalable-single-binary", RULES),
     "distributor": ("Skein / Distributor", ROLE, "all|distributor|write|scalable-single-binary",
-                    [SPANS, PROTOCOLS, REFUSED, PUSHES, TO_INGESTERS, TO_INGESTERS_FAILED, CPU_EACH, MEMORY_EACH]),
+                    [SPANS, PROTOCOLS, REFUSED, REFUSED_REQUESTS, PUSHES, TO_INGESTERS, TO_INGESTERS_FAILED, CPU_EACH, MEMORY_EACH]),
     "ingester": ("Skein / Ingester", ROLE, "all|ingester|write|scalable-single-binary",
                  [LIVE_TRACES, LIVE_BYTES, DELAYED, LOG_BYTES, FLUSHED, FLUSHES_FAILED, FLUSH_TIME, STORE_WRITTEN, CPU_EACH, MEMORY_EACH]),
     "querier": ("Skein / Querier", ROLE, "all|querier|read|scalable-single-binary",

@@ -24,6 +24,7 @@ use crate::{
     budget::Budget,
     limits::{IngestionLimits, LimitsSource, RateLimiter},
     metrics::Metrics,
+    receivers::refusals::RefusedRequests,
     span_log::SpanLog,
 };
 
@@ -110,6 +111,10 @@ impl Distributor {
     /// Returns the memory for requests that are not on their way to the sink yet.
     pub(crate) fn arriving(&self) -> &Budget {
         &self.arriving
+    }
+
+    pub(crate) fn refused_requests(&self) -> &RefusedRequests {
+        &self.metrics.refused_requests
     }
 
     /// Stores `payload`, which has `spans` spans. `metrics` says whether the metrics generator
@@ -242,6 +247,11 @@ pub(crate) fn no_memory() -> Error {
         "the memory budget for incoming requests is exhausted; retry later. If this persists, \
          give the distributor more memory (memory.limit_bytes)",
     )
+}
+
+/// Returns true if `error` is one of [`rate_limited`].
+pub(crate) fn is_rate_limit(error: &Error) -> bool {
+    error.message().starts_with("RATE_LIMITED")
 }
 
 /// Returns the error about the rate limit. It begins with Tempo's text, which alerts search for. If

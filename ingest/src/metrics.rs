@@ -9,6 +9,8 @@ use skein_base::{
     tenant::TenantId,
 };
 
+use crate::receivers::refusals::RefusedRequests;
+
 /// The label value that the tenants beyond the limit share. Tempo uses the same word.
 const TENANT_OVERFLOW: &str = "__overflow__";
 
@@ -31,6 +33,7 @@ pub struct Metrics {
     discarded_spans: IntCounterVec,
     accepted_spans: IntCounterVec,
     refused_spans: IntCounterVec,
+    pub(crate) refused_requests: RefusedRequests,
     /// `tempo_distributor_traces_per_batch`.
     pub traces_per_batch: Histogram,
     /// `tempo_distributor_push_duration_seconds`.
@@ -77,6 +80,7 @@ impl Metrics {
                 "Spans rejected by the receiver",
                 &["receiver", "transport"],
             )?,
+            refused_requests: RefusedRequests::new(registry)?,
             traces_per_batch: registry.histogram(
                 "tempo_distributor_traces_per_batch",
                 "Distinct traces per request",

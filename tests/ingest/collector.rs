@@ -1,4 +1,7 @@
-//! An OpenTelemetry Collector with default settings loses no spans.
+//! An OpenTelemetry Collector with default settings loses no spans, and each request that Skein
+//! refuses is counted.
+
+use std::collections::BTreeMap;
 
 use serde_json::json;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
@@ -6,7 +9,7 @@ use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 use crate::{
     storage::stores::spans::{count, spans},
     support::{
-        harness::{Compression, Server, Transport, wait},
+        harness::{Client, Compression, Server, Transport, wait},
         otlp::{self, attribute, text},
     },
 };
@@ -34,4 +37,78 @@ fn a_merged_backlog_fits_the_default_limits_and_the_smallest_memory() {
     let limited =
         wait(server.client().send(Transport::Grpc, Compression::None, "a", &next)).unwrap_err();
     assert!(limited.reason.contains("RATE_LIMITED: ingestion rate limit"), "{limited:?}");
+}
+
+/// Returns the refused requests by their labels.
+fn refusals(client: &Client) -> BTreeMap<String, u64> {
+    let text = wait(client.get("", "/metrics", &[])).text();
+    let series = |line: &str| {
+        let line = line.strip_prefix("skein_receiver_refused_requests_total{permanent=")?;
+        let (labels, value) = line.split_once("} ")?;
+        Some((labels.replace('"', "").replace(",reason=", " "), value.parse::<u64>().unwrap()))
+    };
+    text.lines().filter_map(series).collect()
+}
+
+#[test]
+fn each_refused_request_is_counted_by_its_reason() {
+    let limits =
+        json!({ "rate_limit_bytes": 1, "burst_size_bytes": 5000, "retry_info_enabled": false });
+    let server = Server::start(json!({
+        "distributor": { "receivers": { "otlp": { "protocols": {
+            "grpc": { "max_recv_msg_size_mib": 1 }, "http": { "max_request_body_size": 1 << 20 },
+        } } } },
+        "overrides": { "defaults": { "ingestion": limits } },
+    }));
+    let client = server.client();
+    let mut expected = refusals(client);
+    assert_eq!(expected.get("true too_large"), Some(&0), "the alert needs the zero");
+    let mut check = |labels: &str| {
+        *expected.get_mut(labels).unwrap() += 1;
+        assert_eq!(refusals(client), expected, "{labels}");
+    };
+    let send = |transport, compression, tenant: &str, name_bytes: usize| {
+        let span = otlp::span([7; 16], 1, 0, &"x".repeat(name_bytes), 1, 1);
+        wait(client.send(transport, compression, tenant, &otlp::request("shop", vec![span])))
+    };
+    send(Transport::Grpc, Compression::None, "shop", 4000).unwrap();
+    for (transport, rate_limited) in
+        [(Transport::Grpc, "true rate_limited"), (Transport::HttpProtobuf, "false rate_limited")]
+    {
+        for (tenant, name_bytes, labels) in [
+            ("shop", 1 << 20, "true too_large"),
+            ("shop", 6000, "true above_burst"),
+            ("shop", 4000, rate_limited),
+            ("", 1, "true unauthorized"),
+            ("a/b", 1, "true invalid"),
+        ] {
+            for compression in [Compression::None, Compression::Gzip] {
+                send(transport, compression, tenant, name_bytes).unwrap_err();
+                check(labels);
+            }
+        }
+    }
+    // The probe of a load balancer does not count.
+    for (method, path) in [("GET", "/"), ("POST", "/v1/logs")] {
+        let asked = client.try_request(client.addresses.otlp_http, method, path, &[], &[], vec![]);
+        assert_eq!(wait(asked).unwrap().status, 404);
+    }
+    check("true unsupported");
+}
+
+#[test]
+fn a_request_without_its_api_key_is_counted() {
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    // The hash of `test`.
+    let sha256 = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
+    let reader = json!([{ "name": "a", "sha256": sha256, "tenants": ["*"], "rights": ["read"] }]);
+    std::fs::write(&keys, reader.to_string()).unwrap();
+    let server = Server::start(json!({ "access": { "key_file": keys.path() } }));
+    let (client, request) = (server.client(), otlp::request("shop", spans([0])));
+    for transport in [Transport::Grpc, Transport::HttpProtobuf] {
+        wait(client.send(transport, Compression::None, "shop", &request)).unwrap_err();
+    }
+    let key = [("Authorization", "Bearer test")];
+    let text = wait(client.request("GET", "/metrics", &[], &key, Vec::new())).text();
+    assert!(text.contains("{permanent=\"true\",reason=\"unauthorized\"} 2\n"), "{text}");
 }

@@ -16,7 +16,7 @@ use super::{
     Receiver, encoding,
     endpoints::drain,
     grpc::FRAME_HEAD_BYTES,
-    size_limit::{reject_message, report_body},
+    size_limit::{is_large_body, reject_message, report_body},
 };
 use crate::{budget::Claim, distributor::no_memory};
 
@@ -126,8 +126,7 @@ impl Compressed {
     /// `bytes_max`.
     pub(super) fn inflate_message(self, bytes_max: usize) -> Result<Bytes> {
         encoding::inflate(&self.encoding, self.bytes, bytes_max).map_err(|error| {
-            let is_too_large = error.message() == encoding::TOO_LARGE;
-            if is_too_large { reject_message(None, bytes_max) } else { error }
+            if is_large_body(&error) { reject_message(None, bytes_max) } else { error }
         })
     }
 

@@ -19,7 +19,12 @@ use tonic::{
 };
 
 use super::{
-    Receiver, Refusal, body::Compressed, encoding, endpoints, raw_codec::RawCodec, status,
+    Receiver, Refusal,
+    body::Compressed,
+    encoding, endpoints,
+    raw_codec::RawCodec,
+    refusals::{Protocol, Reason},
+    status,
 };
 
 /// The header that names the compression of a message.
@@ -87,8 +92,10 @@ pub(super) async fn unary<F: Future<Output = Result<Bytes, Refusal>>>(
             };
             handle(parts.headers, message).await
         };
-        handling.await.map_or_else(|refusal| status::grpc(&refusal).into_http(), success)
+        let result = receiver.refused().counting(Protocol::Grpc, handling).await;
+        result.map_or_else(|refusal| status::grpc(&refusal).into_http(), success)
     } else {
+        receiver.count(Reason::Invalid);
         let supported = encoding::SUPPORTED.join(", ");
         Status::unimplemented(format!("unsupported grpc-encoding: {name}, supported: {supported}"))
             .into_http()
@@ -113,10 +120,12 @@ fn success(message: Bytes) -> http::Response<Body> {
 /// Refuses a request for another method, or a request that is not gRPC. `sentence` tells the client
 /// which calls this port accepts.
 pub(super) async fn refuse_other_call(
+    receiver: &Receiver,
     request: http::Request<Body>,
     sentence: &str,
     message_bytes_max: usize,
 ) -> http::Response<Body> {
+    receiver.count_unsupported(&request);
     if skein_net::is_grpc(request.headers()) {
         let path = request.uri().path();
         return Status::unimplemented(format!("unknown method {path}; {sentence}")).into_http();

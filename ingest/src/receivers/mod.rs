@@ -19,6 +19,7 @@
 //! | `body`, `plain` | reads HTTP bodies and unary gRPC messages; writes answers in plain text |
 //! | [`encoding`] | decompresses requests, up to a size limit |
 //! | `size_limit` | reports requests above that limit |
+//! | `refusals` | counts refused requests by reason |
 //! | [`cors`] | which web pages may send traces |
 //! | [`endpoints`] | tells clients the right port and path if they used a wrong one |
 //! | `accepted` | writes the answer to an accepted request, with the number of rejected spans |
@@ -44,6 +45,7 @@ pub mod otlp_grpc;
 pub mod otlp_http;
 mod plain;
 pub mod raw_codec;
+pub(crate) mod refusals;
 mod serving;
 mod size_limit;
 pub mod status;
@@ -56,7 +58,7 @@ pub mod zipkin;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, Request};
 use bytes::Bytes;
 use skein_base::{
     error::{Error, Result},
@@ -65,6 +67,7 @@ use skein_base::{
 use skein_net::access::Access;
 use skein_spans::{otlp::decode::Rejected, payload::Payload, sink::SpanMetrics};
 
+use self::refusals::{Reason, RefusedRequests};
 use crate::{
     distributor::{Distributor, Source},
     foreign::request::{MappedRequest, Unread},
@@ -169,6 +172,22 @@ impl Receiver {
             _ => format!("{lost} of {} spans were discarded: {first}", lost + spans),
         })
         .into())
+    }
+
+    fn refused(&self) -> &RefusedRequests {
+        self.distributor.refused_requests()
+    }
+
+    /// Counts a refused request.
+    fn count(&self, reason: Reason) {
+        self.refused().of(reason).inc();
+    }
+
+    /// Counts a request that this port does not support, unless it is a probe that has no spans.
+    fn count_unsupported<B>(&self, request: &Request<B>) {
+        if !refusals::is_probe(request.method(), request.uri()) {
+            self.count(Reason::Unsupported);
+        }
     }
 
     /// Counts spans that were refused before their tenant was known. The metric needs a tenant, so

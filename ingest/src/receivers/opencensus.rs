@@ -35,6 +35,7 @@ use super::{
     grpc::{self, Answer},
     grpc_body::counted,
     plain,
+    refusals::Protocol,
     serving::{self, Port},
     size_limit, status,
 };
@@ -139,7 +140,8 @@ impl Answer for OpenCensus {
             if is_json && !skein_net::is_grpc(request.headers()) {
                 return self.answer_json(request).await.map(Body::new);
             }
-            grpc::refuse_other_call(request, WHAT_IT_TAKES, self.message_bytes_max).await
+            grpc::refuse_other_call(&self.receiver, request, WHAT_IT_TAKES, self.message_bytes_max)
+                .await
         })
     }
 }
@@ -173,7 +175,8 @@ impl OpenCensus {
             return plain::only_post();
         }
         let (parts, body) = request.into_parts();
-        let mut response = plain::answer(self.receive_json(&parts.headers, body).await);
+        let mut response =
+            plain::answer(&self.receiver, self.receive_json(&parts.headers, body)).await;
         if response.status() == StatusCode::ACCEPTED {
             *response.status_mut() = StatusCode::OK;
         }
@@ -211,7 +214,11 @@ impl OpenCensus {
                 () = &mut stop, if is_open => {
                     Event::Read(Err(status::grpc(&Error::unavailable("the server is stopping").into())))
                 }
-                message = messages.message(), if is_open && has_room => Event::Read(message),
+                message = messages.message(), if is_open && has_room => {
+                    Event::Read(message.map_err(|status| {
+                        size_limit::stream_failure(&self.receiver, status, self.message_bytes_max)
+                    }))
+                }
                 else => break,
             };
             match event {
@@ -222,13 +229,11 @@ impl OpenCensus {
                     let bytes = mapped.request.len();
                     storing_bytes += bytes;
                     let stored = self.receiver.receive_mapped(SOURCE, metadata.as_ref(), mapped);
+                    let stored = self.receiver.refused().counting(Protocol::Grpc, stored);
                     storing.push(stored.map(move |result| Event::Stored(bytes, result.err())));
                 }
                 Event::Read(Ok(None)) => is_open = false,
-                Event::Read(Err(status)) => {
-                    failure = size_limit::replace_status(&status, self.message_bytes_max)
-                        .or(Some(status));
-                }
+                Event::Read(Err(status)) => failure = Some(status),
                 Event::Stored(bytes, refusal) => {
                     storing_bytes -= bytes;
                     let Some(refusal) = refusal else { continue };

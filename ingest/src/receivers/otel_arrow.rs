@@ -37,7 +37,9 @@ use tonic::{
 };
 
 use super::{
-    NO_METRICS, Receiver, Refusal, grpc, serving, size_limit, span_metrics, status, tenant,
+    NO_METRICS, Receiver, Refusal, grpc,
+    refusals::{Protocol, Reason},
+    serving, size_limit, span_metrics, status, tenant,
 };
 use crate::{
     distributor::Source,
@@ -187,17 +189,18 @@ impl Session {
         if self.end.lock().is_some() {
             return None;
         }
+        let (receiver, bytes_max) = (self.service.receiver.clone(), self.service.message_bytes_max);
         let message = tokio::select! {
-            message = self.messages.message() => message,
+            message = self.messages.message() => {
+                message.map_err(|status| size_limit::stream_failure(&receiver, status, bytes_max))
+            }
             () = &mut self.stop => {
                 Err(status::grpc(&Error::unavailable("the server is stopping").into()))
             }
         };
-        let message = message.map_err(|status| {
-            size_limit::replace_status(&status, self.service.message_bytes_max).unwrap_or(status)
-        });
         let batch = message.and_then(|message| match message {
             Some(message) => BatchArrowRecords::decode(message).map(Some).map_err(|error| {
+                receiver.count(Reason::Invalid);
                 Status::invalid_argument(format!("malformed BatchArrowRecords: {error}"))
             }),
             None => Ok(None),
@@ -214,6 +217,7 @@ impl Session {
             Ok(read) => read,
             Err(error) => {
                 let refusal = error.into();
+                receiver.count(Reason::of(&refusal, Protocol::Grpc));
                 self.end(status::grpc(&refusal));
                 return Some(future::ready(answer(id, Err(refusal))).boxed());
             }
@@ -228,7 +232,10 @@ impl Session {
         // batch cannot add to their dictionaries in place, and would have to copy them.
         let (spans, joined) = (tables.spans() as u64, join(&tables));
         drop(tables);
-        let stored = async move { service.store(&headers, &extensions, spans, joined).await };
+        let stored = async move {
+            let storing = service.store(&headers, &extensions, spans, joined);
+            receiver.refused().counting(Protocol::Grpc, storing).await
+        };
         Some(stored.map(move |stored| answer(id, stored)).boxed())
     }
 

@@ -21,7 +21,9 @@ use super::{
     Receiver, Refusal, accepted,
     body::Compressed,
     endpoints::{self, Endpoints},
-    json, status,
+    json,
+    refusals::Protocol,
+    status,
 };
 use crate::distributor::Source;
 
@@ -83,6 +85,7 @@ async fn answer(State(otlp): State<Arc<OtlpHttp>>, request: Request) -> Response
         Ok(media_type) => return export(&otlp, media_type, request).await,
         Err(refused) => *refused,
     };
+    otlp.receiver.count_unsupported(&request);
     endpoints::drain(request.into_body(), otlp.body_bytes_max).await;
     refused
 }
@@ -121,7 +124,8 @@ fn is_same_path(path: &str, other: &str) -> bool {
 
 /// Stores the spans of a request that passed [`check`], and writes the answer.
 async fn export(otlp: &OtlpHttp, media_type: MediaType, request: Request) -> Response {
-    match receive(otlp, media_type, request).await {
+    let receiving = receive(otlp, media_type, request);
+    match otlp.receiver.refused().counting(Protocol::Http, receiving).await {
         Ok(rejected) => {
             let body = match media_type {
                 MediaType::Protobuf => accepted::protobuf(&rejected),

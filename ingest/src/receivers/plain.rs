@@ -7,13 +7,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::{Refusal, endpoints, status};
+use super::{Receiver, Refusal, endpoints, refusals::Protocol, status};
 
 /// The value of `Retry-After` for status 503, in seconds.
 const UNAVAILABLE_RETRY_SECONDS: u64 = 5;
 
-/// Returns the answer to a request: 202 if all of its spans were stored.
-pub(super) fn answer(received: Result<(), Refusal>) -> Response {
+/// Returns the answer to a request: 202 if `receiving` stores all of its spans.
+pub(super) async fn answer(
+    receiver: &Receiver,
+    receiving: impl Future<Output = Result<(), Refusal>>,
+) -> Response {
+    let received = receiver.refused().counting(Protocol::Http, receiving).await;
     let Err(refusal) = received else { return StatusCode::ACCEPTED.into_response() };
     let code = status::http(&refusal.error);
     let mut response = refused(code, &status::of_refusal(&refusal).message);

@@ -19,6 +19,7 @@ use tower_http::cors::CorsLayer;
 use super::{
     Receiver,
     grpc::{Answer, GrpcService},
+    refusals::{CountingGate, RefusedRequests},
 };
 
 /// The most concurrent requests per HTTP/2 connection, except for gRPC, which has no limit: a
@@ -33,6 +34,7 @@ pub(super) struct Port {
     tls: Option<Arc<Tls>>,
     timeouts: Timeouts,
     access: Option<Arc<Access>>,
+    refused: RefusedRequests,
     ignores_tenants: bool,
 }
 
@@ -59,6 +61,7 @@ impl Port {
             tls,
             timeouts,
             access: receiver.access.clone(),
+            refused: receiver.refused().clone(),
             ignores_tenants: !receiver.multitenancy_enabled,
         })
     }
@@ -126,8 +129,9 @@ async fn serve(
     options: ServeOptions,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
-    let Port { address, sockets, tls, timeouts, access, ignores_tenants } = port;
-    let gate = access.map(|access| Arc::new(access.guard(need)) as Arc<dyn Gate>);
+    let Port { address, sockets, tls, timeouts, access, refused, ignores_tenants } = port;
+    let gate =
+        access.map(|access| Arc::new(CountingGate(access.guard(need), refused)) as Arc<dyn Gate>);
     let options = ServeOptions { tls, timeouts, gate, ignores_tenants, ..options };
     let served = try_join_all(sockets.into_iter().map(|listener| {
         let stop = signal(stopped.clone());

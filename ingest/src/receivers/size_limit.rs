@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use skein_base::{clock::Stopwatch, error::Error};
 use tonic::{Code, Status};
 
-use super::{encoding, status};
+use super::{Receiver, encoding, refusals::Reason, status};
 
 /// The minimum time between two warnings for the same transport.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -24,26 +24,35 @@ pub(super) fn reject_message(size_bytes: Option<usize>, limit_bytes: usize) -> E
     ))
 }
 
-/// Calls [`reject_message`] if tonic has ended a stream for a message above the limit. It returns
-/// `OutOfRange`, which OTLP clients would retry for ever. It reports the size, and an overflow
-/// during decompression, only as text.
-pub(super) fn replace_status(status: &Status, limit_bytes: usize) -> Option<Status> {
-    let size_bytes = match status.code() {
-        Code::OutOfRange => status.message().split(' ').find_map(|word| word.parse().ok()),
-        Code::ResourceExhausted if status.message().starts_with("Error decompressing") => None,
-        _ => return None,
+/// Counts the error with which tonic has ended a stream, and returns the status for the client.
+/// For a message above the limit, tonic returns `OutOfRange`, which OTLP clients would retry for
+/// ever. It reports the size, and an overflow during decompression, only as text.
+pub(super) fn stream_failure(receiver: &Receiver, status: Status, limit_bytes: usize) -> Status {
+    let size_bytes = match (status.code(), status.message().starts_with("Error decompressing")) {
+        (Code::OutOfRange, _) => status.message().split(' ').find_map(|word| word.parse().ok()),
+        (Code::ResourceExhausted, true) => None,
+        (_, is_malformed) => {
+            receiver.count(if is_malformed { Reason::Invalid } else { Reason::Unavailable });
+            return status;
+        }
     };
-    Some(status::grpc(&reject_message(size_bytes, limit_bytes).into()))
+    receiver.count(Reason::TooLarge);
+    status::grpc(&reject_message(size_bytes, limit_bytes).into())
 }
 
 /// Logs `error` if it rejects an HTTP body for its size. Returns it unchanged, since its text is
 /// Tempo's.
 pub(super) fn report_body(error: Error, limit_bytes: usize) -> Error {
     static LAST_WARNING: Mutex<Option<Stopwatch>> = Mutex::new(None);
-    if error.message() == encoding::TOO_LARGE {
+    if is_large_body(&error) {
         warn(&LAST_WARNING, "http", None, limit_bytes);
     }
     error
+}
+
+/// Returns true if `error` rejects an HTTP body for its size.
+pub(super) fn is_large_body(error: &Error) -> bool {
+    error.message() == encoding::TOO_LARGE
 }
 
 fn warn(

@@ -13,7 +13,7 @@ use skein_spans::{
     sink::SpanMetrics,
 };
 
-use super::whole_spans;
+use super::{Refusal, refusals::Protocol, whole_spans};
 use crate::distributor::{Distributor, Source};
 
 const SOURCE: Source = Source { receiver: "arrow/flight", transport: "grpc" };
@@ -30,11 +30,8 @@ impl TableReceiver {
     pub fn new(distributor: Arc<Distributor>) -> Self {
         Self { distributor, records: Buffers::default() }
     }
-}
 
-#[async_trait]
-impl SpanWriter for TableReceiver {
-    async fn write(&self, tenant: &TenantId, batch: RecordBatch) -> Result<u64, WriteRefusal> {
+    async fn store(&self, tenant: &TenantId, batch: RecordBatch) -> Result<u64, Refusal> {
         let spans = batch.num_rows() as u64;
         let payload = if whole_spans::describes(&batch) {
             whole_spans::to_payload(&batch)
@@ -50,10 +47,18 @@ impl SpanWriter for TableReceiver {
             self.distributor.push(SOURCE, tenant, payload, spans, SpanMetrics::Generate).await;
         match pushed {
             Ok(_) => Ok(spans),
-            Err(error) => Err(WriteRefusal {
-                retry_after: self.distributor.retry_after(tenant, &error),
-                error,
-            }),
+            Err(error) => {
+                Err(Refusal { retry_after: self.distributor.retry_after(tenant, &error), error })
+            }
         }
+    }
+}
+
+#[async_trait]
+impl SpanWriter for TableReceiver {
+    async fn write(&self, tenant: &TenantId, batch: RecordBatch) -> Result<u64, WriteRefusal> {
+        let refused = self.distributor.refused_requests();
+        let stored = refused.counting(Protocol::Grpc, self.store(tenant, batch)).await;
+        stored.map_err(|Refusal { error, retry_after }| WriteRefusal { error, retry_after })
     }
 }

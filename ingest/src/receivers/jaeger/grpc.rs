@@ -53,7 +53,7 @@ impl Answer for JaegerGrpc {
                 };
                 return grpc::unary(receiver, request, message_bytes_max, post).await;
             }
-            grpc::refuse_other_call(request, WHAT_IT_TAKES, message_bytes_max).await
+            grpc::refuse_other_call(&receiver, request, WHAT_IT_TAKES, message_bytes_max).await
         })
     }
 }

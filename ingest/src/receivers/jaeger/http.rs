@@ -59,8 +59,9 @@ async fn answer(State(batches): State<Arc<Batches>>, request: Request) -> Respon
             format!("unsupported media type '{media_type}', supported: {}", MEDIA_TYPES.join(", "));
         plain::refused(StatusCode::BAD_REQUEST, &sentence)
     } else {
-        return plain::answer(receive(&batches, request).await);
+        return plain::answer(&batches.receiver, receive(&batches, request)).await;
     };
+    batches.receiver.count_unsupported(&request);
     endpoints::drain(request.into_body(), batches.body_bytes_max).await;
     refused
 }

@@ -245,3 +245,21 @@ async fn grpc_message_is_read_however_it_is_cut_and_refused_if_it_is_malformed()
     }
     assert_eq!(fixture.requests(), []);
 }
+
+#[tokio::test]
+async fn a_request_whose_client_gives_up_is_counted() {
+    let fixture = serve(false).await;
+    let _held = fixture.sink.gate.acquire().await.unwrap();
+    let until = async |holds: &dyn Fn() -> bool| {
+        while !holds() {
+            tokio::task::yield_now().await;
+        }
+    };
+    let is_in_flight = || fixture.metrics.inflight_bytes.get() > 0;
+    tokio::select! {
+        answer = fixture.export(request(), &[], None) => panic!("{answer:?}"),
+        () = until(&is_in_flight) => {}
+    }
+    let cancelled = fixture.metrics.refused_requests.of(Reason::Cancelled);
+    until(&|| cancelled.get() == 1).await;
+}

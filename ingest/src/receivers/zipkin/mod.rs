@@ -146,10 +146,11 @@ impl Format {
 
 async fn answer(State(zipkin): State<Arc<Zipkin>>, request: Request) -> Response {
     if request.method() != Method::POST {
+        zipkin.receiver.count_unsupported(&request);
         endpoints::drain(request.into_body(), zipkin.body_bytes_max).await;
         return plain::only_post();
     }
-    plain::answer(receive(&zipkin, request).await)
+    plain::answer(&zipkin.receiver, receive(&zipkin, request)).await
 }
 
 async fn receive(zipkin: &Zipkin, request: Request) -> Result<(), Refusal> {

@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: '{{ $value | humanize }} spans per second of tenant {{ $labels.tenant }} are rejected: {{ $labels.reason }}.'
           runbook_url: docs/runbooks/alerts.md#skeinspansrefused
+      - alert: SkeinExportersDropSpans
+        # One rejected batch can have thousands of spans, so this alert does not wait for more.
+        expr: sum by (cluster, namespace, reason) (increase(skein_receiver_refused_requests_total{permanent="true", reason!="unsupported"}[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'Requests were rejected permanently, so exporters dropped their spans: {{ $labels.reason }}.'
+          runbook_url: docs/runbooks/alerts.md#skeinexportersdropspans
       - alert: SkeinNoSpansAccepted
         expr: |
           sum by (cluster, namespace) (rate(tempo_receiver_refused_spans[5m])) > 0
