@@ -5,7 +5,7 @@ receivers:
       http: { endpoint: "0.0.0.0:4318" }
 
 processors:
-  batch: {}
+  batch: { send_batch_size: 2048, send_batch_max_size: 8192 }
 
 exporters:
   otlp:

@@ -57,7 +57,7 @@ const CALL_BYTES: usize = 1 << 20;
 const CALLS_AT_ONCE: usize = 4;
 /// The longest time that parts gather. All calls may be waiting for the same write of the log, and
 /// these parts should not miss it.
-const GATHERING_MAX: Duration = Duration::from_millis(100);
+const GATHERING_MAX: Duration = Duration::from_millis(10);
 /// The most bytes that wait for one ingester.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// The most parts that wait for one ingester.

@@ -78,7 +78,7 @@ const REFUSED_TIMEOUT: Duration = Duration::from_secs(10);
 /// may wait for the answer before it ends its messages.
 const REFUSED_STREAM_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The other end of a connection. If a port has a [`Gate`], each request has this as an extension.
+/// The other end of a connection. Each request has this as an extension.
 #[derive(Debug, Clone, Copy)]
 pub struct Client {
     /// The address of the client.
@@ -181,10 +181,9 @@ impl Port {
         let is_grpc = request.version() == Version::HTTP_2 && is_grpc(request.headers());
         let router = self.grpc.as_ref().filter(|_| is_grpc).unwrap_or(&self.http).clone();
         let (mut parts, body) = request.into_parts();
-        let admitted = self.options.gate.as_ref().map_or(Ok(None), |gate| {
-            parts.extensions.insert(client);
-            gate.admit(&mut parts, client)
-        });
+        parts.extensions.insert(client);
+        let admitted =
+            self.options.gate.as_ref().map_or(Ok(None), |gate| gate.admit(&mut parts, client));
         match admitted {
             Ok(pass) => {
                 let exchange = Exchange::new(self.options.timeouts, is_grpc, pass);

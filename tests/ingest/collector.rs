@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
 use serde_json::json;
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
 
 use crate::{
-    storage::stores::spans::{count, spans},
+    storage::stores::spans::{count, spans, try_send},
     support::{
-        harness::{Client, Compression, Server, Transport, wait},
+        harness::{
+            Client, Compression, PATIENCE, Server, Transport, spawn, tests_dir, until, wait,
+        },
         otlp::{self, attribute, text},
     },
 };
@@ -111,4 +114,29 @@ fn a_request_without_its_api_key_is_counted() {
     let key = [("Authorization", "Bearer test")];
     let text = wait(client.request("GET", "/metrics", &[], &key, Vec::new())).text();
     assert!(text.contains("{permanent=\"true\",reason=\"unauthorized\"} 2\n"), "{text}");
+}
+
+#[test]
+fn the_log_names_the_setting_that_a_saturated_exporter_needs() {
+    let log = json!({ "backend": "store", "linger": "200ms" });
+    let server = Server::start(json!({ "ingester": { "log": log } }));
+    let consumer = |client: Client| async move {
+        while try_send(&client, "shop", spans([0])).await.is_ok() {}
+    };
+    let exporter = spawn(join_all(vec![server.client().clone(); 10].into_iter().map(consumer)));
+    until("the warning", PATIENCE, || server.log().contains("enable sending_queue.batch"));
+    exporter.abort();
+}
+
+#[test]
+fn every_example_of_a_collector_limits_its_batches() {
+    for file in [
+        "deploy/docker/collector.yaml",
+        "docs/start/sending.md",
+        "docs/guides/trial-beside-tempo.md",
+        "ingest/README.md",
+    ] {
+        let text = std::fs::read_to_string(tests_dir().with_file_name(file)).unwrap();
+        assert!(text.contains("exporters:") && text.contains("max_size: 8192"), "{file}");
+    }
 }

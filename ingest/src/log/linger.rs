@@ -3,6 +3,10 @@
 //! A bucket charges per write, so a tiny segment waits longer for more appends. But a sender that
 //! waits for each acknowledgement sends nothing in this time, and only becomes slower. So after a
 //! long linger has brought no further appends, the next segments have the short one.
+//!
+//! An exporter with a backlog has a fixed number of requests in flight, and replaces them right
+//! after each acknowledgement. Waiting adds nothing to such a *group* of appends. So once a segment
+//! consists mostly of one, the next segments are written as soon as they have as many appends.
 
 use std::time::Duration;
 
@@ -16,6 +20,14 @@ const TINY_BYTES: usize = 128 << 10;
 /// sender that waits for each acknowledgement.
 const SHORT_SEGMENTS_MAX: u32 = 128;
 
+/// An append is prompt if it comes this soon after an acknowledgement.
+pub(super) const PROMPT: Duration = Duration::from_millis(50);
+/// The smallest group. For fewer appends, an early write is not worth its price.
+const GROUP_MIN: usize = 5;
+/// Groups are measured again after 4, 16, 64, and at most this many early segments.
+const EARLY_SEGMENTS_MAX: u32 = 128;
+const GROUPS_SEEN_MAX: u32 = 4;
+
 /// The linger of one log.
 #[derive(Debug)]
 pub(super) struct Linger {
@@ -25,17 +37,43 @@ pub(super) struct Linger {
     short_segments: u32,
     /// The number of long lingers in a row that have brought no further appends.
     failures: u32,
+    /// The size of the last group.
+    group: usize,
+    /// The number of coming segments that end with a group.
+    early_segments: u32,
+    /// Rises with each whole linger that had a group, and falls with each that had none.
+    groups_seen: u32,
 }
 
 impl Linger {
     pub(super) fn new(fixed: Option<Duration>) -> Self {
-        Self { fixed, short_segments: 0, failures: 0 }
+        Self { fixed, short_segments: 0, failures: 0, group: 0, early_segments: 0, groups_seen: 0 }
     }
 
     /// Returns the linger of the next segment, which has `bytes` so far.
     pub(super) fn of_segment(&self, bytes: usize) -> Duration {
-        let is_long = bytes < TINY_BYTES && self.short_segments == 0;
+        let is_long = bytes < TINY_BYTES && self.short_segments == 0 && self.groups_seen == 0;
         self.fixed.unwrap_or(if is_long { LONG } else { SHORT })
+    }
+
+    /// Returns true if a segment with so many appends need not wait for the end of its linger.
+    pub(super) fn is_complete(&self, appends: usize) -> bool {
+        self.fixed.is_none() && self.early_segments > 0 && appends >= self.group
+    }
+
+    /// Records the appends of a segment that was complete `interval` after the previous one.
+    pub(super) fn note_appends(&mut self, appends: usize, prompt: usize, interval: Duration) {
+        // Independent senders spread their appends evenly over the interval.
+        let by_chance = appends as f64 * PROMPT.div_duration_f64(interval);
+        if self.is_complete(appends) {
+            self.early_segments -= 1;
+        } else if prompt >= GROUP_MIN && prompt as f64 >= 2.5 * by_chance {
+            self.groups_seen = (self.groups_seen + 1).min(GROUPS_SEEN_MAX);
+            self.early_segments = 4_u32.pow(self.groups_seen).min(EARLY_SEGMENTS_MAX);
+            self.group = prompt;
+        } else {
+            (self.early_segments, self.groups_seen) = (0, self.groups_seen.saturating_sub(1));
+        }
     }
 
     /// Records a segment. Both times count from its first append: `last_append` until the last one
@@ -55,7 +93,27 @@ impl Linger {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use futures::future::join_all;
+    use object_store::{
+        memory::InMemory,
+        throttle::{ThrottleConfig, ThrottledStore},
+    };
+    use skein_base::{
+        clock::{Stopwatch, SystemClock},
+        tenant::TenantId,
+    };
+    use skein_spans::payload::Payload;
+    use tokio::time::sleep;
+
     use super::*;
+    use crate::log::{
+        self, Log,
+        objects::{ObjectLog, ObjectLogSettings},
+        owner::Holder,
+    };
 
     const TEN_MINUTES: Duration = Duration::from_secs(600);
 
@@ -114,6 +172,57 @@ mod tests {
         for bytes in [100, TINY_BYTES] {
             assert_eq!(segments(Some(SHORT), bytes, || None), 3000);
             assert_eq!(segments(Some(Duration::from_secs(2)), bytes, || None), 300);
+        }
+    }
+
+    /// Runs senders for a virtual minute against a bucket whose writes take 25 ms: an exporter with
+    /// `in_flight` requests, and `per_second` independent requests. Returns the exporter's requests
+    /// and the log's writes, both per second.
+    async fn rates(in_flight: usize, per_second: u32) -> (u64, u64) {
+        let wait_put_per_call = Duration::from_millis(25);
+        let latency = ThrottleConfig { wait_put_per_call, ..ThrottleConfig::default() };
+        let store = Arc::new(ThrottledStore::new(InMemory::new(), latency));
+        let holder = Holder { instance: "a".into(), address: "http://a".into() };
+        let settings = ObjectLogSettings::default();
+        let log = ObjectLog::create(store, Arc::new(SystemClock), holder, settings, None).await;
+        let (log, began) = (Arc::new(log.unwrap()), Stopwatch::start());
+        let append = |log: Arc<ObjectLog>| async move {
+            let record = log::record(1, &Payload::Otlp(vec![0x0A; 100].into()));
+            log.append(&TenantId::single(), record).await.unwrap();
+        };
+        let consumer = async |number: usize| {
+            let mut requests = 0;
+            while began.seconds() < 60.0 {
+                append(log.clone()).await;
+                sleep(Duration::from_millis(number as u64)).await;
+                requests += 1;
+            }
+            requests
+        };
+        let independent = async {
+            let (mut pause, mut next) = (irregular(), Duration::ZERO);
+            while per_second > 0 && began.seconds() < 60.0 {
+                next += pause().unwrap() * 15 / per_second;
+                sleep(next.saturating_sub(began.elapsed())).await;
+                tokio::spawn(append(log.clone()));
+            }
+        };
+        let (requests, ()) = tokio::join!(join_all((0..in_flight).map(&consumer)), independent);
+        (requests.into_iter().sum::<u64>() / 60, log.last_segment() / 60)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_exporter_without_batching_is_not_held_back_by_the_linger() {
+        for others in [0, 15] {
+            let (requests, writes) = rates(10, others).await;
+            assert!(requests >= 200 && writes <= requests / 7, "{others}: {requests}, {writes}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_senders_cause_no_further_writes() {
+        for (in_flight, per_second, writes) in [(0, 0, 0), (0, 15, 1), (0, 100, 1), (1, 0, 4)] {
+            assert_eq!(rates(in_flight, per_second).await.1, writes, "{in_flight}, {per_second}");
         }
     }
 }

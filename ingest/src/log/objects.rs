@@ -121,12 +121,16 @@ struct LogState {
     /// The time since the first of the failed writes, and the last error. None after a write has
     /// succeeded.
     failing: Mutex<Option<(Stopwatch, String)>>,
+    /// The time since appends were last answered.
+    answered: Mutex<Option<Stopwatch>>,
 }
 
 struct Append {
     tenant: TenantId,
     record: Vec<Bytes>,
     bytes: usize,
+    /// See [`linger::PROMPT`].
+    is_prompt: bool,
     done: oneshot::Sender<Result<u64>>,
     _permit: OwnedSemaphorePermit,
 }
@@ -288,11 +292,12 @@ impl Log for ObjectLog {
             return Err(taken());
         }
         let bytes = record.iter().map(Bytes::len).sum::<usize>();
+        let is_prompt = self.shared.answered.lock().is_some_and(|it| it.elapsed() < linger::PROMPT);
         let appending = async {
             let permits = u32::try_from(bytes.clamp(1, WAITING_BYTES_MAX)).unwrap_or(u32::MAX);
             let _permit = self.waiting.clone().acquire_many_owned(permits).await.map_err(closed)?;
             let (done, answer) = oneshot::channel();
-            let append = Append { tenant: tenant.clone(), record, bytes, done, _permit };
+            let append = Append { tenant: tenant.clone(), record, bytes, is_prompt, done, _permit };
             queue.send(append).await.map_err(closed)?;
             answer.await.map_err(closed)?
         };
@@ -366,8 +371,8 @@ pub(crate) async fn within<T>(
     timeout(time_max, requests).await.map_err(late)?
 }
 
-/// Returns the appends of the next segment: when it is full, when the linger since `last_put` is
-/// over, or when no more appends will come.
+/// Returns the appends of the next segment: when it is full or complete, when the linger since
+/// `last_put` is over, or when no more appends will come.
 async fn gather(
     first: Append,
     appends: &mut mpsc::Receiver<Append>,
@@ -377,6 +382,7 @@ async fn gather(
     let (began, mut last_append) = (Stopwatch::start(), Duration::ZERO);
     let (mut bytes, mut batch) = (first.bytes, vec![first]);
     while bytes < SEGMENT_BYTES
+        && !linger.is_complete(batch.len())
         && let Some(left) =
             last_put.and_then(|put| linger.of_segment(bytes).checked_sub(put.elapsed()))
         && let Ok(Some(append)) = timeout(left, appends.recv()).await
@@ -385,6 +391,8 @@ async fn gather(
         batch.push(append);
     }
     linger.note_segment(bytes, last_append, began.elapsed());
+    let prompt = batch.iter().filter(|append| append.is_prompt).count();
+    linger.note_appends(batch.len(), prompt, last_put.unwrap_or(began).elapsed());
     batch
 }
 
@@ -403,6 +411,7 @@ impl LogState {
             inventory: Inventory::default(),
             lost: watch::Sender::new(false),
             failing: Mutex::default(),
+            answered: Mutex::default(),
         }
     }
 
@@ -473,6 +482,7 @@ impl LogState {
         let outcome = within(time_max, self.put_records(segment, records, links)).await;
         let outcome = outcome.map_err(|error| format!("WAL in the object store: {error}"));
         self.note_outcome(outcome.clone().err(), began);
+        *self.answered.lock() = Some(Stopwatch::start());
         for done in waiting {
             // Sending fails only if the push was given up. Then nobody needs the result.
             drop(done.send(outcome.clone().map(|()| segment).map_err(Error::unavailable)));

@@ -77,7 +77,7 @@ pub(super) async fn unary<F: Future<Output = Result<Bytes, Refusal>>>(
     receiver: &Receiver,
     request: http::Request<Body>,
     bytes_max: usize,
-    handle: impl FnOnce(http::HeaderMap, Bytes) -> F,
+    handle: impl FnOnce(http::request::Parts, Bytes) -> F,
 ) -> http::Response<Body> {
     let (parts, body) = request.into_parts();
     let name = parts.headers.get(ENCODING).map_or(&b"identity"[..], http::HeaderValue::as_bytes);
@@ -90,7 +90,7 @@ pub(super) async fn unary<F: Future<Output = Result<Bytes, Refusal>>>(
             } else {
                 message.work(move |message| message.inflate_message(bytes_max)).await?
             };
-            handle(parts.headers, message).await
+            handle(parts, message).await
         };
         let result = receiver.refused().counting(Protocol::Grpc, handling).await;
         result.map_or_else(|refusal| status::grpc(&refusal).into_http(), success)

@@ -20,6 +20,7 @@
 //! | [`encoding`] | decompresses requests, up to a size limit |
 //! | `size_limit` | reports requests above that limit |
 //! | `refusals` | counts refused requests by reason |
+//! | `saturation` | warns about exporters that need batching |
 //! | [`cors`] | which web pages may send traces |
 //! | [`endpoints`] | tells clients the right port and path if they used a wrong one |
 //! | `accepted` | writes the answer to an accepted request, with the number of rejected spans |
@@ -46,6 +47,7 @@ pub mod otlp_http;
 mod plain;
 pub mod raw_codec;
 pub(crate) mod refusals;
+mod saturation;
 mod serving;
 mod size_limit;
 pub mod status;
@@ -58,16 +60,20 @@ pub mod zipkin;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::{HeaderMap, Request};
+use axum::http::{HeaderMap, Request, request::Parts};
 use bytes::Bytes;
 use skein_base::{
+    clock::Stopwatch,
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_net::access::Access;
+use skein_net::{Client, access::Access};
 use skein_spans::{otlp::decode::Rejected, payload::Payload, sink::SpanMetrics};
 
-use self::refusals::{Reason, RefusedRequests};
+use self::{
+    refusals::{Reason, RefusedRequests},
+    saturation::Saturation,
+};
 use crate::{
     distributor::{Distributor, Source},
     foreign::request::{MappedRequest, Unread},
@@ -87,6 +93,7 @@ pub struct Receiver {
     distributor: Arc<Distributor>,
     multitenancy_enabled: bool,
     access: Option<Arc<Access>>,
+    saturation: Saturation,
 }
 
 /// The reason why a request was refused, and when the client should send it again.
@@ -108,7 +115,7 @@ impl Receiver {
     /// Makes a receiver that passes requests to `distributor`. Without multi-tenancy, every request
     /// belongs to the tenant `single-tenant`.
     pub fn new(distributor: Arc<Distributor>, multitenancy_enabled: bool) -> Self {
-        Self { distributor, multitenancy_enabled, access: None }
+        Self { distributor, multitenancy_enabled, access: None, saturation: Saturation::new() }
     }
 
     /// Sets who may send spans. None lets everybody send. The ports check this (`serving`), before
@@ -118,14 +125,15 @@ impl Receiver {
     }
 
     /// Passes an uncompressed protobuf `ExportTraceServiceRequest` to the distributor. Returns
-    /// which of its spans were rejected. `headers` name the tenant. A request without spans
+    /// which of its spans were rejected. `head` names the tenant. A request without spans
     /// succeeds for any tenant.
     async fn receive(
         &self,
         source: Source,
-        headers: &HeaderMap,
+        head: &Parts,
         request: Bytes,
     ) -> Result<Rejected, Refusal> {
+        let (headers, bytes, began) = (&head.headers, request.len(), Stopwatch::start());
         let spans = count::spans(&request)?;
         if spans == 0 {
             return Ok(Rejected::default());
@@ -133,7 +141,12 @@ impl Receiver {
         let tenant = tenant::select(self.multitenancy_enabled, headers)?;
         let (payload, metrics) = (Payload::Otlp(request), span_metrics(headers));
         match self.distributor.push(source, &tenant, payload, spans, metrics).await {
-            Ok(summary) => Ok(summary.rejected),
+            Ok(summary) => {
+                if let Some(client) = head.extensions.get::<Client>() {
+                    self.saturation.note(client.address.ip(), bytes, began.elapsed());
+                }
+                Ok(summary.rejected)
+            }
             Err(error) => {
                 Err(Refusal { retry_after: self.distributor.retry_after(&tenant, &error), error })
             }

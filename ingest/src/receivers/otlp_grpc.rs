@@ -52,8 +52,8 @@ impl Answer for OtlpGrpc {
         Box::pin(async move {
             if request.uri().path() == EXPORT_PATH {
                 let receiver = &*receiver;
-                let export = move |headers: http::HeaderMap, message| async move {
-                    let received = receiver.receive(SOURCE, &headers, message).await;
+                let export = move |head: http::request::Parts, message| async move {
+                    let received = receiver.receive(SOURCE, &head, message).await;
                     received.map(|rejected| accepted::protobuf(&rejected))
                 };
                 return grpc::unary(receiver, request, message_bytes_max, export).await;

@@ -145,7 +145,7 @@ async fn receive(
     let (parts, body) = request.into_parts();
     let message =
         message(&otlp.receiver, media_type, &parts.headers, body, otlp.body_bytes_max).await?;
-    otlp.receiver.receive(SOURCE, &parts.headers, message).await
+    otlp.receiver.receive(SOURCE, &parts, message).await
 }
 
 /// Reads a body and returns its request as protobuf.

@@ -45,10 +45,10 @@ impl Answer for JaegerGrpc {
         Box::pin(async move {
             if request.uri().path() == POST_SPANS {
                 let receiver = &*receiver;
-                let post = move |headers: http::HeaderMap, message: Bytes| async move {
+                let post = move |head: http::request::Parts, message: Bytes| async move {
                     let mut builder = RequestBuilder::default();
                     protobuf::read(&message, &mut builder);
-                    let received = receiver.receive_mapped(SOURCE, &headers, builder.build());
+                    let received = receiver.receive_mapped(SOURCE, &head.headers, builder.build());
                     received.await.map(|()| Bytes::new())
                 };
                 return grpc::unary(receiver, request, message_bytes_max, post).await;
