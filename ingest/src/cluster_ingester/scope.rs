@@ -20,6 +20,12 @@ const AGE_SECONDS_MAX: u64 = 6 * HOUR_SECONDS;
 /// With more tenants, a log has no scope. Its record is read after each write.
 const TENANTS_MAX: usize = 2048;
 
+/// Pushes wait while the scope grows, and GCS and R2 allow one write a second to an object. So after
+/// this many writes for growth within [`GROWTH_WINDOW`], the log has no scope for [`UNSCOPED_FOR`].
+const GROWTHS_MAX: usize = 3;
+const GROWTH_WINDOW: Duration = Duration::from_secs(10);
+const UNSCOPED_FOR: Duration = Duration::from_secs(60);
+
 /// The spans of one tenant and hour.
 #[derive(Debug, Default)]
 struct Hour {
@@ -30,18 +36,30 @@ struct Hour {
     flushed: Option<Stopwatch>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
     hours: BTreeMap<(TenantId, u64), Hour>,
-    /// The record covers at least this, whichever write in progress takes effect.
-    covered: LogScope,
+    /// The record covers at least this, whichever write in progress takes effect. None is everything.
+    covered: Option<LogScope>,
+    /// The recent writes that widened the scope.
+    growths: Vec<Stopwatch>,
+    unscoped: Option<Stopwatch>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ScopeKeeper {
     state: Mutex<State>,
     /// The scope of the last successful write. Locked during a write, which has a deadline.
-    written: tokio::sync::Mutex<LogScope>,
+    written: tokio::sync::Mutex<Option<LogScope>>,
+}
+
+impl Default for ScopeKeeper {
+    /// Returns the keeper of a new log, whose scope is empty.
+    fn default() -> Self {
+        let (hours, empty) = (BTreeMap::new(), Some(LogScope::new()));
+        let state = State { hours, covered: empty.clone(), growths: Vec::new(), unscoped: None };
+        Self { state: Mutex::new(state), written: tokio::sync::Mutex::new(empty) }
+    }
 }
 
 impl ScopeKeeper {
@@ -62,14 +80,18 @@ impl ScopeKeeper {
             (hour.last_segment, hour.flushed) = (None, None);
             hour.pushes.clone()
         };
-        let is_covered =
-            || self.state.lock().covered.get(tenant.as_str()).is_some_and(|&it| it <= first);
+        let covers = |scope: &LogScope| scope.get(tenant.as_str()).is_some_and(|&it| it <= first);
+        let is_covered = || self.state.lock().covered.as_ref().is_none_or(covers);
         let widening = async {
             if is_covered() {
                 return Ok(());
             }
             let mut written = self.written.lock().await;
-            if is_covered() { Ok(()) } else { self.write(log, &mut written).await }
+            if is_covered() {
+                return Ok(());
+            }
+            self.state.lock().note_growth();
+            self.write(log, &mut written).await
         };
         let (pushed, widened) = futures::join!(push, widening);
         pushed.and_then(|pushed| widened.map(|()| pushed))
@@ -93,16 +115,18 @@ impl ScopeKeeper {
         if is_same { Ok(()) } else { self.write(log, &mut written).await }
     }
 
-    async fn write(&self, log: &ObjectLog, written: &mut LogScope) -> Result<()> {
+    async fn write(&self, log: &ObjectLog, written: &mut Option<LogScope>) -> Result<()> {
         let wanted = {
             let mut state = self.state.lock();
             let wanted = state.wanted();
-            state.covered.retain(|tenant, first| {
-                wanted.get(tenant).inspect(|it| *first = (*first).max(**it)).is_some()
-            });
+            if let Some(wanted) = &wanted {
+                state.covered.get_or_insert_with(|| wanted.clone()).retain(|tenant, first| {
+                    wanted.get(tenant).inspect(|it| *first = (*first).max(**it)).is_some()
+                });
+            }
             wanted
         };
-        log.set_scope((wanted.len() <= TENANTS_MAX).then(|| wanted.clone())).await?;
+        log.set_scope(wanted.clone()).await?;
         self.state.lock().covered.clone_from(&wanted);
         *written = wanted;
         Ok(())
@@ -110,11 +134,23 @@ impl ScopeKeeper {
 }
 
 impl State {
-    fn wanted(&self) -> LogScope {
+    fn note_growth(&mut self) {
+        self.growths.retain(|it| it.elapsed() < GROWTH_WINDOW);
+        if self.growths.len() < GROWTHS_MAX {
+            self.growths.push(Stopwatch::start());
+        } else {
+            self.unscoped = Some(Stopwatch::start());
+        }
+    }
+
+    fn wanted(&self) -> Option<LogScope> {
+        if self.unscoped.is_some_and(|it| it.elapsed() < UNSCOPED_FOR) {
+            return None;
+        }
         let mut scope = LogScope::new();
         for (tenant, first) in self.hours.keys() {
             scope.entry(tenant.to_string()).or_insert(*first);
         }
-        scope
+        (scope.len() <= TENANTS_MAX).then_some(scope)
     }
 }

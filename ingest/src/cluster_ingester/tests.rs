@@ -611,3 +611,27 @@ async fn an_idle_ingester_removes_the_segments_of_failed_writes() {
     wait().await;
     assert_eq!(node.spans(&[]).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_scope_that_keeps_growing_is_dropped_for_a_while() {
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let node = Node::new("node", &store, Duration::ZERO, true).await;
+    node.ingester.ready().await;
+    let log = node.ingester.logs(None).remove(0);
+    let tenants_in_scope = async || {
+        owner::read(&*store, &log).await.unwrap().unwrap().owner.scope.map(|scope| scope.len())
+    };
+    let push = async |number: u64| {
+        let tenant = TenantId::parse(&format!("t{number}")).unwrap();
+        let payload = Payload::Otlp(request(number));
+        node.ingester.push(&tenant, payload, SpanMetrics::Generate).await.unwrap();
+    };
+    for number in 1..=20 {
+        push(number).await;
+        assert_eq!(tenants_in_scope().await, (number <= 3).then_some(number as usize));
+    }
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert_eq!(tenants_in_scope().await, Some(20));
+    push(21).await;
+    assert_eq!(tenants_in_scope().await, Some(21));
+}
