@@ -7,13 +7,14 @@
 //! the client leaves, or pauses for longer than its port allows, its query is stopped.
 
 mod flight;
+mod health;
 
 use std::{sync::Arc, time::Duration, vec};
 
 use axum::{Router, http::Uri, middleware::from_fn_with_state};
 pub(crate) use flight::Backend;
 use futures::{
-    FutureExt, StreamExt,
+    StreamExt,
     stream::{self, BoxStream},
 };
 use skein_base::{
@@ -31,6 +32,7 @@ use skein_query::{ScanStats, TagValues};
 use skein_wire::status::client_status;
 use tokio::{sync::mpsc, task::JoinSet};
 use tonic::{Request, Response, Status, metadata::MetadataMap, server::NamedService};
+use tonic_health::pb::health_server::HealthServer;
 
 use crate::{
     Frontend,
@@ -72,9 +74,9 @@ pub fn routes(frontend: Arc<Frontend>) -> Router {
 }
 
 /// Returns the gRPC services of the frontend: the streaming querier, Arrow Flight, and the standard
-/// health service, which always answers `SERVING`.
+/// health service, which follows `/ready`.
 pub fn routes_within(frontend: Arc<Frontend>, limits: MessageLimits) -> Router {
-    let (health, health_service) = tonic_health::server::health_reporter();
+    let health_service = HealthServer::new(health::ProcessHealth(frontend.operations.clone()));
     let flight = skein_flight::sql::server(
         Arc::new(flight::Backend(frontend.clone())),
         frontend.flight.clone(),
@@ -82,8 +84,6 @@ pub fn routes_within(frontend: Arc<Frontend>, limits: MessageLimits) -> Router {
     let querier = StreamingQuerierServer::new(Querier(frontend.clone()))
         .max_decoding_message_size(limits.received_bytes)
         .max_encoding_message_size(limits.sent_bytes);
-    // This finishes at once, since nothing else uses the reporter yet.
-    let _ = health.set_serving::<StreamingQuerierServer<Querier>>().now_or_never();
     Router::new()
         .route_service(&path_of(&querier), querier)
         .route_service(&path_of(&flight), flight)

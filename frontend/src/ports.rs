@@ -19,9 +19,8 @@ impl Frontend {
             timeouts: Timeouts::HTTP,
             grace: Duration::from_secs(30),
             connections: Some(self.metrics.connections.clone()),
-            tls: None,
-            gate: None,
             ignores_tenants: !self.multitenancy_enabled,
+            ..ServeOptions::default()
         }
     }
 }

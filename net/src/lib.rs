@@ -20,6 +20,6 @@ pub mod tls;
 
 pub use listen::{Listeners, listen};
 pub use serve::{
-    Client, Gate, LongerPause, Pass, ServeOptions, Timeouts, is_grpc, paths,
+    Client, Gate, LongerPause, Pass, Readiness, ServeOptions, Timeouts, is_grpc, paths,
     raise_open_files_limit, serve,
 };

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `timeouts` | the time limits of a port |
 //! | `lifetime` | closes connections that are idle or old |
+//! | `readiness` | whether clients should move to another process |
 //! | `room` | the limit of open files, and the connections that count against it |
 //! | `bodies` | ends requests whose client stalls or has lost its key |
 //! | `pause` | ends answers that nobody reads |
@@ -11,6 +12,7 @@
 mod bodies;
 mod lifetime;
 mod pause;
+mod readiness;
 mod room;
 mod timeouts;
 
@@ -49,6 +51,7 @@ use self::{
     room::Room,
 };
 pub use self::{
+    readiness::Readiness,
     room::raise_open_files_limit,
     timeouts::{LongerPause, Timeouts},
 };
@@ -127,6 +130,8 @@ pub struct ServeOptions {
     /// True if multi-tenancy is off. Then the answer to a request that names a tenant has the header
     /// [`TENANT_IGNORED_HEADER`].
     pub ignores_tenants: bool,
+    /// While the process is not ready, clients get `GOAWAY` or `Connection: close`.
+    pub readiness: Readiness,
 }
 
 impl Default for ServeOptions {
@@ -143,6 +148,7 @@ impl Default for ServeOptions {
             tls: None,
             gate: None,
             ignores_tenants: false,
+            readiness: Readiness::default(),
         }
     }
 }
@@ -220,7 +226,8 @@ impl Service<Request<Incoming>> for Connection {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let (port, client) = (self.port.clone(), self.client);
-        let open = self.requests.begin(request.version());
+        let version = request.version();
+        let open = self.requests.begin(version);
         let is_ignored =
             port.options.ignores_tenants && request.headers().contains_key(TENANT_HEADER);
         Box::pin(async move {
@@ -229,6 +236,10 @@ impl Service<Request<Incoming>> for Connection {
                 answer
                     .headers_mut()
                     .insert(TENANT_IGNORED_HEADER, HeaderValue::from_static("true"));
+            }
+            // An idle connection stays open: closing it could break a request that is on its way.
+            if version != Version::HTTP_2 && !port.options.readiness.is_ready() {
+                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             Ok(answer)
         })
@@ -321,6 +332,7 @@ pub async fn serve(
         let counted = options.connections.clone().map(Counted::new);
         let lifetime = Lifetime {
             timeouts: options.timeouts,
+            readiness: options.readiness.clone(),
             requests: Requests::default(),
             client,
             in_port: port_room.enter(),

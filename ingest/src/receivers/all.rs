@@ -20,7 +20,7 @@ use crate::distributor::Distributor;
 /// Settings of all receivers. By default, only OTLP is received.
 #[derive(Debug, Clone, Default)]
 pub struct ReceiverSettings {
-    /// OTLP. The other receivers use its `multitenancy_enabled`, `access` and `stop_timeout` too.
+    /// OTLP. The other receivers use the settings that are not specific to its ports too.
     pub otlp: OtlpSettings,
     /// Jaeger, by default none of its protocols.
     pub jaeger: JaegerSettings,
@@ -45,8 +45,7 @@ impl ReceiverServer {
     pub async fn bind(settings: ReceiverSettings, distributor: Arc<Distributor>) -> Result<Self> {
         let ReceiverSettings { otlp, jaeger, zipkin, opencensus } = settings;
         let stop_timeout = otlp.stop_timeout;
-        let receiver = Receiver::new(distributor.clone(), otlp.multitenancy_enabled);
-        let receiver = Arc::new(receiver.with_access(otlp.access.clone()));
+        let receiver = Arc::new(Receiver::new(distributor.clone(), &otlp));
         Ok(Self {
             otlp: OtlpServer::bind(otlp, distributor).await?,
             jaeger: JaegerServer::bind(jaeger, receiver.clone()).await?,

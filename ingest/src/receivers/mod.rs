@@ -67,10 +67,11 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_net::{Client, access::Access};
+use skein_net::{Client, Readiness, access::Access};
 use skein_spans::{otlp::decode::Rejected, payload::Payload, sink::SpanMetrics};
 
 use self::{
+    otlp::OtlpSettings,
     refusals::{Reason, RefusedRequests},
     saturation::Saturation,
 };
@@ -92,7 +93,9 @@ fn span_metrics(headers: &HeaderMap) -> SpanMetrics {
 pub struct Receiver {
     distributor: Arc<Distributor>,
     multitenancy_enabled: bool,
+    /// The ports check this (`serving`), before a request reaches the receiver.
     access: Option<Arc<Access>>,
+    readiness: Readiness,
     saturation: Saturation,
 }
 
@@ -112,16 +115,16 @@ impl From<Error> for Refusal {
 }
 
 impl Receiver {
-    /// Makes a receiver that passes requests to `distributor`. Without multi-tenancy, every request
-    /// belongs to the tenant `single-tenant`.
-    pub fn new(distributor: Arc<Distributor>, multitenancy_enabled: bool) -> Self {
-        Self { distributor, multitenancy_enabled, access: None, saturation: Saturation::new() }
-    }
-
-    /// Sets who may send spans. None lets everybody send. The ports check this (`serving`), before
-    /// a request reaches the receiver.
-    pub fn with_access(self, access: Option<Arc<Access>>) -> Self {
-        Self { access, ..self }
+    /// Makes a receiver that passes requests to `distributor`, with the settings that all protocols
+    /// share. Without multi-tenancy, every request belongs to the tenant `single-tenant`.
+    pub fn new(distributor: Arc<Distributor>, settings: &OtlpSettings) -> Self {
+        Self {
+            distributor,
+            multitenancy_enabled: settings.multitenancy_enabled,
+            access: settings.access.clone(),
+            readiness: settings.readiness.clone(),
+            saturation: Saturation::new(),
+        }
     }
 
     /// Passes an uncompressed protobuf `ExportTraceServiceRequest` to the distributor. Returns

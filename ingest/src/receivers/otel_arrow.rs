@@ -227,6 +227,10 @@ impl Session {
                 "this stream's dictionaries are too large: open a new stream",
             ));
         }
+        // `GOAWAY` does not end a stream.
+        if !receiver.readiness.is_ready() {
+            self.end(Status::unavailable("the server is not ready: open a new stream"));
+        }
         let (service, extensions) = (self.service.clone(), self.extensions.clone());
         // Join the tables before the next batch is read. As long as the tables exist, the next
         // batch cannot add to their dictionaries in place, and would have to copy them.

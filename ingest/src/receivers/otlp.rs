@@ -5,7 +5,7 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use skein_base::error::Result;
-use skein_net::{Timeouts, access::Access, tls::TlsSettings};
+use skein_net::{Readiness, Timeouts, access::Access, tls::TlsSettings};
 use tokio::sync::watch;
 use tower_http::cors::CorsLayer;
 
@@ -46,6 +46,8 @@ pub struct OtlpSettings {
     pub multitenancy_enabled: bool,
     /// Decides who may send spans; `None` lets everybody.
     pub access: Option<Arc<Access>>,
+    /// While the process is not ready, clients are asked to reconnect.
+    pub readiness: Readiness,
     /// How long running requests may take after the server was asked to stop.
     pub stop_timeout: Duration,
 }
@@ -66,6 +68,7 @@ impl Default for OtlpSettings {
             http_cors: Cors::default(),
             multitenancy_enabled: false,
             access: None,
+            readiness: Readiness::default(),
             stop_timeout: Duration::from_secs(30),
         }
     }
@@ -85,8 +88,7 @@ impl OtlpServer {
     /// `Invalid` for certificates that cannot be read and `cors` with impossible headers.
     pub async fn bind(settings: OtlpSettings, distributor: Arc<Distributor>) -> Result<Self> {
         let cors = settings.http_cors.layer()?;
-        let receiver = Receiver::new(distributor, settings.multitenancy_enabled);
-        let receiver = Arc::new(receiver.with_access(settings.access.clone()));
+        let receiver = Arc::new(Receiver::new(distributor, &settings));
         let bind =
             async |endpoint: &Option<String>, tls: &Option<TlsSettings>, timeouts| match endpoint {
                 Some(endpoint) => {

@@ -31,11 +31,10 @@ pub(super) struct Port {
     /// The bound address.
     pub(super) address: SocketAddr,
     sockets: Vec<TcpListener>,
-    tls: Option<Arc<Tls>>,
-    timeouts: Timeouts,
     access: Option<Arc<Access>>,
     refused: RefusedRequests,
-    ignores_tenants: bool,
+    /// The options, except for the gate and the number of streams.
+    options: ServeOptions,
 }
 
 impl Port {
@@ -55,15 +54,15 @@ impl Port {
         let listeners = skein_net::listen(endpoint).await;
         let Listeners { address, sockets } =
             listeners.map_err(|error| Error::unavailable(error.to_string()))?;
-        Ok(Self {
-            address,
-            sockets,
+        let options = ServeOptions {
             tls,
             timeouts,
-            access: receiver.access.clone(),
-            refused: receiver.refused().clone(),
             ignores_tenants: !receiver.multitenancy_enabled,
-        })
+            readiness: receiver.readiness.clone(),
+            ..ServeOptions::default()
+        };
+        let (access, refused) = (receiver.access.clone(), receiver.refused().clone());
+        Ok(Self { address, sockets, access, refused, options })
     }
 }
 
@@ -90,8 +89,7 @@ pub(super) async fn signal(mut stopped: watch::Receiver<bool>) {
 /// Serves HTTP until `stopped` is true, and returns when the requests under way are answered.
 /// Errors: `Unavailable` when a listener fails.
 pub(super) async fn http(port: Port, router: Router, stopped: watch::Receiver<bool>) -> Result<()> {
-    let options = ServeOptions { streams_max: HTTP_STREAMS_MAX, ..ServeOptions::default() };
-    serve(port, "HTTP", need_over_http, router, options, stopped).await
+    serve(port, "HTTP", need_over_http, router, HTTP_STREAMS_MAX, stopped).await
 }
 
 /// Serves gRPC until `stopped` is true, and returns when the requests under way are answered.
@@ -118,7 +116,7 @@ pub(super) async fn grpc_for_browsers(
         router = router.layer(cors);
         need = need_over_http;
     }
-    serve(port, "gRPC", need, router, ServeOptions::default(), stopped).await
+    serve(port, "gRPC", need, router, u32::MAX, stopped).await
 }
 
 async fn serve(
@@ -126,13 +124,13 @@ async fn serve(
     protocol: &str,
     need: fn(&Parts) -> Need,
     router: Router,
-    options: ServeOptions,
+    streams_max: u32,
     stopped: watch::Receiver<bool>,
 ) -> Result<()> {
-    let Port { address, sockets, tls, timeouts, access, refused, ignores_tenants } = port;
+    let Port { address, sockets, access, refused, options } = port;
     let gate =
         access.map(|access| Arc::new(CountingGate(access.guard(need), refused)) as Arc<dyn Gate>);
-    let options = ServeOptions { tls, timeouts, gate, ignores_tenants, ..options };
+    let options = ServeOptions { gate, streams_max, ..options };
     let served = try_join_all(sockets.into_iter().map(|listener| {
         let stop = signal(stopped.clone());
         skein_net::serve(listener, router.clone(), None, options.clone(), stop)

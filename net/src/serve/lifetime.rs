@@ -1,4 +1,5 @@
-//! Decides when a connection is closed: if it is idle or old, or if its place is needed.
+//! Decides when a connection is closed: if it is idle or old, if its place is needed, or if the
+//! process is not ready.
 //!
 //! Closing has two steps. First the connection takes no new requests, which HTTP/2 announces with
 //! `GOAWAY`. If the client does not leave then, the connection is cut.
@@ -9,6 +10,7 @@ use axum::http::Version;
 use tokio::sync::watch;
 
 use super::{
+    readiness::Readiness,
     room::Seat,
     timeouts::{Timeouts, after},
 };
@@ -16,6 +18,10 @@ use super::{
 /// The time for a request that is on its way. A connection is not closed for lack of room before it
 /// has been idle for so long, and an unused one is cut this long after `GOAWAY`.
 const ARRIVAL: Duration = Duration::from_secs(2);
+
+/// A process that is not ready keeps a new HTTP/2 connection for this long. A client that has no
+/// other process to go to would otherwise reconnect for each request.
+const UNREADY_AGE: Duration = Duration::from_secs(1);
 
 /// The least time in which a client can read the buffered end of its last answer.
 const LINGER: Duration = Duration::from_secs(30);
@@ -71,6 +77,7 @@ impl Drop for OpenRequest {
 /// The limits of one connection.
 pub(super) struct Lifetime {
     pub(super) timeouts: Timeouts,
+    pub(super) readiness: Readiness,
     pub(super) requests: Requests,
     pub(super) client: SocketAddr,
     pub(super) in_port: Seat,
@@ -86,7 +93,16 @@ impl Lifetime {
         tokio::select! {
             () = after(age) => self.timeouts.age_grace,
             () = self.requests.idle_during(|version| self.idle_time(version)) => Duration::ZERO,
+            () = self.is_unwanted() => Duration::ZERO,
         }
+    }
+
+    /// Resolves when the client of an HTTP/2 connection should move to a process that is ready.
+    async fn is_unwanted(&self) {
+        let mut states = self.requests.0.subscribe();
+        drop(states.wait_for(|state| state.version == Some(Version::HTTP_2)).await);
+        after(UNREADY_AGE).await;
+        self.readiness.is_lost().await;
     }
 
     async fn idle_time(&self, version: Option<Version>) {

@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicU8, Ordering},
     },
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -28,6 +29,7 @@ use skein_frontend::{
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
+    task::JoinSet,
 };
 
 use super::{ProcessContext, health::HealthMonitor, members::has_old_members, storage::Storage};
@@ -37,6 +39,8 @@ use crate::roles::ingester::Lifecycle;
 const STARTING: u8 = 0;
 const RUNNING: u8 = 1;
 const STOPPING: u8 = 2;
+
+const READINESS_PERIOD: Duration = Duration::from_millis(250);
 
 /// The services that a process with target `all` runs.
 const SERVICES: [&str; 7] = [
@@ -198,11 +202,28 @@ impl Process {
     /// Makes `/ready` succeed from now on.
     pub fn set_running(&self) {
         self.state.store(RUNNING, Ordering::Release);
+        self.publish_readiness();
     }
 
     /// Makes `/ready` fail from now on.
     pub fn set_stopping(&self) {
         self.state.store(STOPPING, Ordering::Release);
+        self.publish_readiness();
+    }
+
+    /// Passes the result of `/ready` on to the ports, until the returned task is dropped.
+    pub(super) fn follow_readiness(self: &Arc<Self>) -> JoinSet<()> {
+        let process = self.clone();
+        JoinSet::from_iter([async move {
+            loop {
+                process.publish_readiness();
+                tokio::time::sleep(READINESS_PERIOD).await;
+            }
+        }])
+    }
+
+    fn publish_readiness(&self) {
+        self.shared.readiness.set(self.readiness().is_ok());
     }
 
     fn state(&self) -> u8 {
@@ -314,7 +335,7 @@ impl Operations for Process {
         self.shared.overrides.limits(tenant).query_limits()
     }
 
-    fn sql_duration_max(&self, tenant: &TenantId) -> std::time::Duration {
+    fn sql_duration_max(&self, tenant: &TenantId) -> Duration {
         self.shared.overrides.limits(tenant).sql_limits().duration
     }
 

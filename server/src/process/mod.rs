@@ -76,7 +76,7 @@ use skein_config::{Loaded, Settings, cluster::Mode};
 use skein_engine::memory::QueryMemory;
 use skein_generator::generator::Generator;
 use skein_ingest::receivers::all::ReceiverServer;
-use skein_net::access::Access;
+use skein_net::{Readiness, access::Access};
 use skein_query::writer::SpanWriter;
 use storage::Storage;
 use tasks::{CommonTasks, Ports, Task, stop_all};
@@ -99,6 +99,8 @@ pub struct ProcessContext {
     pub overrides: Arc<Overrides>,
     /// Decides who may do what. None lets everybody do everything.
     pub access: Option<Arc<Access>>,
+    /// Follows `/ready`.
+    pub readiness: Readiness,
     /// The threads for queries and scheduling. The network, the log and live spans have other
     /// threads, see [`runtime`](crate::runtime).
     pub query: tokio::runtime::Handle,
@@ -200,6 +202,7 @@ async fn serve(
     let access = access::open(&settings, &registry)?;
     let shared = Arc::new(ProcessContext {
         query_memory: OnceLock::new(),
+        readiness: Readiness::default(),
         rules: settings.ruler.is_on().then(runtime::rules).transpose()?,
         settings,
         registry,
@@ -239,6 +242,7 @@ async fn serve(
     }
     let ports = Ports { receivers, api, listeners, pages };
     let addresses = ports.addresses();
+    let _following = process.follow_readiness();
     let tasks = CommonTasks::start(&shared, &storage, ports, user_overrides, &stop).await;
     if let Some(member) = &member {
         member.wait_until_ready(&stop_asked).await;

@@ -28,6 +28,7 @@ pub(crate) async fn open(
     let settings = &shared.settings;
     receivers.otlp.stop_timeout = settings.server.graceful_shutdown_timeout;
     receivers.otlp.access = shared.access.clone();
+    receivers.otlp.readiness = shared.readiness.clone();
     if is_in_container() {
         unreachable_from_outside(&receivers).iter().for_each(|warning| tracing::warn!("{warning}"));
     }

@@ -13,7 +13,7 @@ use skein_frontend::{
     operations::{BuildInfo, Operations},
 };
 use skein_net::{
-    ServeOptions,
+    Readiness, ServeOptions,
     access::Access,
     serve,
     tls::{Tls, TlsSettings},
@@ -85,7 +85,7 @@ async fn listen(endpoint: &str) -> Result<(Vec<TcpListener>, SocketAddr)> {
 }
 
 /// The API, ready to be served.
-pub struct Api(Arc<Frontend>);
+pub struct Api(Arc<Frontend>, Readiness);
 
 /// Builds the API from the services that answer queries and accept spans. Errors: `Invalid` for
 /// settings that cannot work.
@@ -121,7 +121,7 @@ pub(crate) fn open(
         registry: shared.registry.clone(),
         clock: shared.clock.clone(),
     };
-    Frontend::new(parts).map(Api)
+    Ok(Api(Frontend::new(parts)?, shared.readiness.clone()))
 }
 
 impl Api {
@@ -149,6 +149,7 @@ impl Api {
             gate: gate.clone(),
             grace: server.graceful_shutdown_timeout,
             streams_max,
+            readiness: self.1.clone(),
             ..self.0.serve_options()
         };
         let limits = grpc::MessageLimits {

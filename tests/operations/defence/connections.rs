@@ -3,3 +3,4 @@
 pub(super) mod calls;
 mod idle;
 mod readers;
+mod unready;

@@ -19,13 +19,13 @@ use crate::support::{
 };
 
 /// The first bytes of HTTP/2, with empty settings.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// `GET /` as a frame of HTTP/2.
-const GET: &[u8] = b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01a";
+pub(super) const GET: &[u8] = b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01a";
 const PING: u8 = 6;
-const GOAWAY: u8 = 7;
+pub(super) const GOAWAY: u8 = 7;
 
-fn connect(to: SocketAddr, sent: &[u8]) -> TcpStream {
+pub(super) fn connect(to: SocketAddr, sent: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(to).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(sent).unwrap();
@@ -33,7 +33,7 @@ fn connect(to: SocketAddr, sent: &[u8]) -> TcpStream {
 }
 
 /// Reads until the server closes the connection.
-fn until_closed(mut stream: TcpStream) -> String {
+pub(super) fn until_closed(mut stream: TcpStream) -> String {
     let mut bytes = Vec::new();
     if let Err(error) = stream.read_to_end(&mut bytes) {
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{stream:?} stays open");
@@ -42,7 +42,7 @@ fn until_closed(mut stream: TcpStream) -> String {
 }
 
 /// Returns the type of the first frame that is a ping or a `GOAWAY`.
-fn first_signal(stream: &mut TcpStream) -> u8 {
+pub(super) fn first_signal(stream: &mut TcpStream) -> u8 {
     loop {
         let mut head = [0; 9];
         stream.read_exact(&mut head).unwrap();
@@ -54,13 +54,13 @@ fn first_signal(stream: &mut TcpStream) -> u8 {
     }
 }
 
-fn address(lines: &[String], name: &str) -> SocketAddr {
+pub(super) fn address(lines: &[String], name: &str) -> SocketAddr {
     let start = format!("skein: {name} listening on ");
     lines.iter().find_map(|line| line.strip_prefix(&start)).expect(name).trim().parse().unwrap()
 }
 
 /// Starts a server with all receivers. Each has the keys `grpc` or `http`.
-fn with_receivers(server: Value, mut grpc: Value, mut http: Value) -> Server {
+pub(super) fn with_receivers(server: Value, mut grpc: Value, mut http: Value) -> Server {
     grpc["endpoint"] = json!("127.0.0.1:0");
     http["endpoint"] = json!("127.0.0.1:0");
     Server::start(json!({ "server": server, "distributor": { "receivers": {
