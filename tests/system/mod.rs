@@ -10,6 +10,7 @@
 //! | `notebooks` | the Python package is typed and agrees with the recorded traces, as do the notebooks, run from top to bottom; one command opens them |
 //! | `oversized` | a leaked trace fails no query, and is named in responses, metrics and the log |
 //! | `processes` | a cluster of real processes answers like one, and goes on when an ingester is killed |
+//! | `rollouts` | processes with new settings, such as TLS, replace old ones without stopping ingestion |
 //! | `shards` | a quiet tenant has one ingester, and a busy one gets more |
 //! | `sql_dialect` | generated statements give the same rows as in DuckDB |
 //! | `sql_warnings` | the warnings of a statement reach HTTP, Flight, ADBC, MCP and Python clients |
@@ -24,6 +25,7 @@ mod jdbc;
 mod notebooks;
 mod oversized;
 mod processes;
+mod rollouts;
 mod shards;
 mod sql_dialect;
 mod sql_warnings;

@@ -204,9 +204,10 @@ pub(super) async fn open(
         indexing_trigger,
         stop.clone(),
     );
-    let process = Arc::new(process.among(health));
+    let process = Arc::new(process.among(health.clone()));
     let name = joined.own.instance;
-    let member = Member { members: joined.members, name, roles, ingester, cluster_port, _checks };
+    let member =
+        Member { members: joined.members, name, roles, health, ingester, cluster_port, _checks };
     Ok(OpenRoles {
         storage,
         generator,
@@ -237,6 +238,7 @@ pub(crate) struct Member {
     /// The name of this process in the cluster.
     pub(crate) name: String,
     pub(crate) roles: Roles,
+    health: Arc<HealthMonitor>,
     ingester: Option<OwnIngester>,
     cluster_port: Task,
     _checks: JoinSet<()>,
@@ -250,7 +252,7 @@ impl Member {
             own.wait_until_ready(stop).await;
         }
         tokio::select! {
-            () = wait_for_others(self.roles, &self.members) => {}
+            () = wait_for_others(self.roles, &self.health) => {}
             () = stop.asked() => {}
         }
     }
@@ -290,12 +292,12 @@ fn share_limits(shared: &ProcessContext, members: &Arc<Membership>, roles: Roles
 
 /// Waits until the processes that `roles` depend on are members of the cluster. Only then can this
 /// process do its work and report that it is ready.
-async fn wait_for_others(roles: Roles, members: &Membership) {
+async fn wait_for_others(roles: Roles, health: &HealthMonitor) {
     if roles.distributor {
-        let has_ingester = || !members.ring_of(Role::Ingester).members.is_empty();
-        wait_for("an ingester that accepts spans", has_ingester).await;
+        wait_for("an ingester that accepts spans", || health.has_reached_ingester()).await;
     }
     if roles.query_frontend {
+        let members = &health.joined.members;
         let has = |role| members.members().iter().any(|it| is_here(it) && it.has_role(role));
         wait_for("a querier", || has(Role::Querier) || has(Role::Ingester)).await;
     }

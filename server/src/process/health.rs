@@ -38,6 +38,9 @@ const BLAMED_MIN: Duration = Duration::from_secs(2);
 /// A busy machine can delay gossip, so its absence is a problem only after this time.
 const GOSSIP_GAP_MAX: Duration = Duration::from_secs(5);
 
+const NO_INGESTER: &str = "This distributor has not reached an ingester that accepts spans; check \
+    memberlist.join_members, the network for cluster.listen_port, and the TLS settings";
+
 #[derive(Default)]
 struct State {
     /// The problems of this process, each with its age and details.
@@ -48,6 +51,8 @@ struct State {
     unreachable: BTreeSet<String>,
     /// False until an ingester has answered, and after all have left.
     expects_ingesters: bool,
+    /// False until an ingester that accepts spans has answered.
+    has_reached_ingester: bool,
     without_gossip: Option<Stopwatch>,
 }
 
@@ -131,8 +136,25 @@ impl HealthMonitor {
         self.state.lock().blamed.get(&member.run_id()).is_some_and(|it| it.elapsed() >= BLAMED_MIN)
     }
 
+    /// Returns true once an ingester that accepts spans has answered a probe.
+    pub(super) fn has_reached_ingester(&self) -> bool {
+        if self.state.lock().has_reached_ingester {
+            return true;
+        }
+        let ring = self.joined.members.ring_of(Role::Ingester);
+        let mut probes = ring.members.iter().map(|it| self.peers.last_probe(&it.address));
+        let has_reached = probes.any(|probe| matches!(probe, Probe::Answered(_)));
+        self.state.lock().has_reached_ingester |= has_reached;
+        has_reached
+    }
+
     /// Returns the reason if clients should use another replica.
     pub(super) fn trouble(&self) -> Option<String> {
+        // Otherwise a rollout would replace the distributors that work with ones that never did.
+        if self.joined.members.roles().contains(&Role::Distributor) && !self.has_reached_ingester()
+        {
+            return Some(NO_INGESTER.to_owned());
+        }
         let members = self.joined.members.members();
         let others: Vec<&Member> = members.iter().filter(|it| !self.is_own(it)).collect();
         let (state, roles) = (self.state.lock(), self.joined.members.roles());
