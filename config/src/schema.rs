@@ -291,6 +291,7 @@ const SERVER: Node = Section(&[
         Key(OneOf(&["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"])),
     ),
     ("tls_cipher_suites", Key(Text)),
+    ("tls_allow_plaintext", Key(Bool)),
     ("tls_curve_preferences", Missing(CURVES)),
     (
         "proxy_protocol_enabled",

@@ -91,7 +91,7 @@ impl Settings {
         let client = self.cluster.client_tls.settings();
         let client = client.map_err(|reason| format!("cluster.client_tls: {reason}"))?;
         match (&server, &client) {
-            (Some(_), None) => Err(
+            (Some(_), None) if !self.server.tls_allow_plaintext => Err(
                 "server.grpc_tls_config: cluster members cannot connect to each other without \
                  client TLS; also set ingester_client.grpc_client_config.tls_enabled".to_owned(),
             ),
@@ -169,6 +169,8 @@ pub struct ServerSettings {
     pub tls_min_version: String,
     /// The cipher suites for TLS 1.2, separated by commas. Empty means all that are secure.
     pub tls_cipher_suites: String,
+    /// Whether all ports with TLS also serve clients without it, while TLS is turned on or off.
+    pub tls_allow_plaintext: bool,
     /// How long running requests may take after the process was asked to stop.
     #[serde(with = "go_duration")]
     pub graceful_shutdown_timeout: Duration,
@@ -225,6 +227,7 @@ impl Default for ServerSettings {
             grpc_tls_config: TlsSection::default(),
             tls_min_version: String::new(),
             tls_cipher_suites: String::new(),
+            tls_allow_plaintext: false,
             graceful_shutdown_timeout: Duration::from_secs(30),
             http_server_read_timeout: Timeouts::HTTP.read,
             http_server_read_header_timeout: Duration::ZERO,

@@ -125,6 +125,8 @@ pub struct ServeOptions {
     pub connections: Option<IntGauge>,
     /// The certificates. None means that the port does not speak TLS.
     pub tls: Option<Arc<Tls>>,
+    /// Whether a port with certificates also serves clients without TLS.
+    pub allows_plaintext: bool,
     /// Decides which requests may pass. None lets all of them pass.
     pub gate: Option<Arc<dyn Gate>>,
     /// True if multi-tenancy is off. Then the answer to a request that names a tenant has the header
@@ -146,6 +148,7 @@ impl Default for ServeOptions {
             grace: Duration::MAX,
             connections: None,
             tls: None,
+            allows_plaintext: false,
             gate: None,
             ignores_tenants: false,
             readiness: Readiness::default(),
@@ -250,10 +253,11 @@ impl Service<Request<Incoming>> for Connection {
 async fn serve_connection(
     port: Arc<Port>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    speaks_tls: bool,
     lifetime: Lifetime,
     mut stopped: watch::Receiver<()>,
 ) {
-    let client = Client { address: lifetime.client, speaks_tls: port.options.tls.is_some() };
+    let client = Client { address: lifetime.client, speaks_tls };
     let service = Connection { port: port.clone(), client, requests: lifetime.requests.clone() };
     let mut serving = std::pin::pin!(port.builder.serve_connection(TokioIo::new(stream), service));
     let grace = tokio::select! {
@@ -338,19 +342,22 @@ pub async fn serve(
             in_port: port_room.enter(),
             in_process: room::PROCESS.enter(),
         };
-        let (port, tls, mut stopped) = (port.clone(), options.tls.clone(), stopped.clone());
+        let (port, mut stopped) = (port.clone(), stopped.clone());
         connections.spawn(pause::limited(Box::pin(async move {
-            match tls {
-                None => serve_connection(port, stream, lifetime, stopped).await,
-                Some(tls) => {
-                    let agreed = tokio::select! {
-                        agreed = agree_on_tls(&tls, stream, client) => agreed,
-                        // There is no request yet that could be answered.
-                        _ = stopped.changed() => return,
-                    };
-                    let Some(stream) = agreed else { return };
-                    serve_connection(port, stream, lifetime, stopped).await;
+            let agreed = tokio::select! {
+                biased;
+                agreed = agree_on_tls(&port.options, stream, client) => agreed,
+                // There is no request yet that could be answered.
+                _ = stopped.changed() => return,
+            };
+            match agreed {
+                Some(Agreed::Plain(stream)) => {
+                    serve_connection(port, stream, false, lifetime, stopped).await;
                 }
+                Some(Agreed::Tls(stream)) => {
+                    serve_connection(port, stream, true, lifetime, stopped).await;
+                }
+                None => {}
             }
             drop((counted, place));
         })));
@@ -365,13 +372,27 @@ pub async fn serve(
     Ok(())
 }
 
-/// Waits until a client has agreed on TLS. Returns None if it does not.
+/// A connection that is ready for its first request.
+enum Agreed {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+/// Waits until a client has agreed on TLS, unless the port lets it go without. Returns None if it
+/// does not.
 async fn agree_on_tls(
-    tls: &Tls,
+    options: &ServeOptions,
     stream: TcpStream,
     client: SocketAddr,
-) -> Option<TlsStream<TcpStream>> {
-    let error = match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+) -> Option<Agreed> {
+    let Some(tls) = &options.tls else { return Some(Agreed::Plain(stream)) };
+    let agreeing = async {
+        if options.allows_plaintext && Tls::is_plaintext(&stream).await? {
+            return Ok(Agreed::Plain(stream));
+        }
+        tls.accept(stream).await.map(|stream| Agreed::Tls(Box::new(stream)))
+    };
+    let error = match timeout(HANDSHAKE_TIMEOUT, agreeing).await {
         Ok(Ok(stream)) => return Some(stream),
         Ok(Err(error)) => error,
         Err(elapsed) => elapsed.into(),

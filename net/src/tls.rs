@@ -161,10 +161,15 @@ impl Tls {
         Reloaded::open(settings).map(|files| Arc::new(Self(files)))
     }
 
+    /// Returns true if the client's first byte begins no TLS handshake.
+    pub(crate) async fn is_plaintext(stream: &TcpStream) -> io::Result<bool> {
+        let mut first = [0];
+        Ok(stream.peek(&mut first).await? == 1 && first != [HANDSHAKE])
+    }
+
     /// Agrees on TLS with a new client. A client that speaks HTTP without TLS is told so.
     pub(crate) async fn accept(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let mut first = [0];
-        if stream.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
+        if Self::is_plaintext(&stream).await? {
             stream.write_all(PLAIN_ANSWER).await?;
             stream.shutdown().await?;
             // If bytes were left unread, the system would reset the connection, and the client

@@ -73,6 +73,11 @@ tls:
   existingSecret: null
   # The server name that cluster members and the gateway verify in the certificate.
   serverName: skein
+  # To turn TLS on, upgrade with each mode in turn; to turn it off, in reverse (docs/guides/tls.md).
+  # allow: ports accept both protocols. prefer: pods and the gateway also connect with TLS. require: ports accept only TLS.
+  mode: require
+  # Allows an upgrade that skips a step, although it interrupts ingestion.
+  skipUpgradeCheck: false
 
 # Authentication and authorization (docs/guides/authentication.md). The Secret holds the API key file as keys.yaml.
 access:

@@ -96,6 +96,7 @@ pub struct Receiver {
     /// The ports check this (`serving`), before a request reaches the receiver.
     access: Option<Arc<Access>>,
     readiness: Readiness,
+    allows_plaintext: bool,
     saturation: Saturation,
 }
 
@@ -123,6 +124,7 @@ impl Receiver {
             multitenancy_enabled: settings.multitenancy_enabled,
             access: settings.access.clone(),
             readiness: settings.readiness.clone(),
+            allows_plaintext: settings.allows_plaintext,
             saturation: Saturation::new(),
         }
     }

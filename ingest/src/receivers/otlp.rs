@@ -30,6 +30,8 @@ pub struct OtlpSettings {
     pub grpc_tls: Option<TlsSettings>,
     /// How the HTTP listener speaks TLS; `None` for no TLS.
     pub http_tls: Option<TlsSettings>,
+    /// Whether listeners with TLS also serve clients without it.
+    pub allows_plaintext: bool,
     /// How long the gRPC listener waits for its clients.
     pub grpc_timeouts: Timeouts,
     /// How long the HTTP listener waits for its clients.
@@ -60,6 +62,7 @@ impl Default for OtlpSettings {
             http_endpoint: Some("localhost:4318".into()),
             grpc_tls: None,
             http_tls: None,
+            allows_plaintext: false,
             grpc_timeouts: Timeouts::GRPC,
             http_timeouts: Timeouts::HTTP,
             grpc_message_bytes_max: REQUEST_BYTES_DEFAULT as usize,

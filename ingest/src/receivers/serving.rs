@@ -56,6 +56,7 @@ impl Port {
             listeners.map_err(|error| Error::unavailable(error.to_string()))?;
         let options = ServeOptions {
             tls,
+            allows_plaintext: receiver.allows_plaintext,
             timeouts,
             ignores_tenants: !receiver.multitenancy_enabled,
             readiness: receiver.readiness.clone(),

@@ -346,6 +346,7 @@ impl ClusterPort {
             tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::RequireAndVerify);
         let options = ServeOptions {
             tls: query_frontend::certificates("server.grpc_tls_config", tls)?,
+            allows_plaintext: shared.settings.server.tls_allow_plaintext,
             grace: shared.settings.server.graceful_shutdown_timeout,
             frame_bytes_max: FRAME_BYTES_MAX,
             ..ServeOptions::default()

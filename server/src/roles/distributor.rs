@@ -29,6 +29,7 @@ pub(crate) async fn open(
     receivers.otlp.stop_timeout = settings.server.graceful_shutdown_timeout;
     receivers.otlp.access = shared.access.clone();
     receivers.otlp.readiness = shared.readiness.clone();
+    receivers.otlp.allows_plaintext = settings.server.tls_allow_plaintext;
     if is_in_container() {
         unreachable_from_outside(&receivers).iter().for_each(|warning| tracing::warn!("{warning}"));
     }

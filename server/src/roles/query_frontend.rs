@@ -50,6 +50,12 @@ pub struct Listeners {
 pub(crate) async fn bind(settings: &Settings) -> Result<Listeners> {
     let (jaeger, settings) = (&settings.query_frontend.jaeger, &settings.server);
     skein_net::raise_open_files_limit();
+    if settings.tls_allow_plaintext {
+        tracing::warn!(
+            "all ports accept plaintext, which bypasses client certificates; remove \
+             server.tls_allow_plaintext once all clients use TLS"
+        );
+    }
     let http_tls = certificates("server.http_tls_config", settings.http_tls()?)?;
     let grpc_tls = certificates("server.grpc_tls_config", settings.grpc_tls()?)?;
     let (http, http_address) = listen(&settings.http_endpoint()).await?;
@@ -145,6 +151,7 @@ impl Api {
         let gate = access.as_ref().map(|access| access::gate(access, &settings));
         let options = |tls, timeouts| ServeOptions {
             tls,
+            allows_plaintext: server.tls_allow_plaintext,
             timeouts,
             gate: gate.clone(),
             grace: server.graceful_shutdown_timeout,

@@ -192,6 +192,55 @@ fn replace_tempo(kubernetes: &Kubernetes, values: &Path) {
     assert_eq!(workload["spec"]["volumeClaimTemplates"][0]["metadata"]["name"], "storage");
 }
 
+/// Follows the steps of `docs/guides/tls.md` in the release of an example, and tries to skip them.
+fn change_tls(kubernetes: &Kubernetes) {
+    let release = "simple-scalable";
+    let example = std::fs::read(chart::folder().join("examples/simple-scalable.yaml")).unwrap();
+    let upgrade = |tls: Value| {
+        let mut values: Value = serde_yaml_ng::from_slice(&example).unwrap();
+        values["tls"] = tls;
+        let file = kubernetes.dir.path().join("values.yaml");
+        std::fs::write(&file, values.to_string()).unwrap();
+        kubernetes.install(release, &chart::folder(), &file)
+    };
+    let to = |secret: &str, mode: &str| upgrade(json!({ "existingSecret": secret, "mode": mode }));
+    let refused = |upgraded: Result<(), String>, expected: &str| {
+        let refusal = upgraded.unwrap_err();
+        assert!(refusal.contains(expected), "{refusal}");
+    };
+    for (name, authorities, certificate) in
+        [("old", "a", "a"), ("both", "a b", "a"), ("new", "a b", "b")]
+    {
+        let files = json!({ "ca.crt": authorities, "tls.crt": certificate });
+        let secret = json!({ "metadata": { "name": name }, "stringData": files }).to_string();
+        let path = format!("/api/v1/namespaces/{release}/secrets");
+        kubernetes.request(Method::POST, &path, secret).unwrap();
+    }
+    let config = || {
+        let path = format!("/api/v1/namespaces/{release}/configmaps/{release}-skein-config");
+        let text = kubernetes.object(&path)["data"]["tempo.yaml"].as_str().unwrap().to_owned();
+        ["tls_allow_plaintext: true", "tls_enabled: true"].map(|key| text.contains(key))
+    };
+    refused(to("old", "require"), "tls.mode=allow, then tls.mode=prefer, then tls.mode=require");
+    for (mode, expected) in
+        [("allow", [true, false]), ("prefer", [true, true]), ("require", [false, true])]
+    {
+        to("old", mode).unwrap();
+        assert_eq!(config(), expected, "{mode}");
+    }
+    refused(to("", "require"), "tls.mode=prefer, then tls.mode=allow, then no tls.existingSecret");
+    refused(to("new", "require"), "both CAs in ca.crt");
+    to("both", "require").unwrap();
+    to("new", "require").unwrap();
+
+    let path = format!("/apis/apps/v1/namespaces/{release}/deployments/{release}-skein-write");
+    let mut workload = kubernetes.object(&path);
+    workload["status"] = json!({ "replicas": 3, "updatedReplicas": 1 });
+    kubernetes.request(Method::PUT, &format!("{path}/status"), workload.to_string()).unwrap();
+    refused(to("new", "prefer"), "Wait for its rollout");
+    upgrade(json!({ "skipUpgradeCheck": true })).unwrap();
+}
+
 #[test]
 fn kubernetes_installs_every_example() {
     let kubernetes = tools::required(Kubernetes::start());
@@ -209,6 +258,8 @@ fn kubernetes_installs_every_example() {
             );
         }
     }
+
+    change_tls(&kubernetes);
 
     // An installed Skein keeps its pod and its volume if it gets values of the other chart.
     let upgrade = |release: &str, text: &str| {

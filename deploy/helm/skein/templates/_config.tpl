@@ -120,6 +120,10 @@ tempo.structuredConfig overrides both.
 {{- if .Values.tls.existingSecret -}}
   {{- $tls := dict "cert_file" "/tls/tls.crt" "key_file" "/tls/tls.key" -}}
   {{- $_ := set $added "server" (dict "http_tls_config" $tls "grpc_tls_config" (deepCopy $tls)) -}}
+  {{- if ne (include "skein.tlsMode" .) "require" -}}
+    {{- $_ := set $added.server "tls_allow_plaintext" true -}}
+    {{- include "skein.note" (list . "All ports also accept plaintext until tls.mode is require.") -}}
+  {{- end -}}
 {{- end -}}
 {{- if or .Values.access.existingSecret .Values.access.tokens -}}
   {{- $access := dict "key_file" (and .Values.access.existingSecret "/access/keys.yaml") "tokens" .Values.access.tokens "trusted_gateways" .Values.access.trustedGateways -}}
@@ -134,7 +138,7 @@ tempo.structuredConfig overrides both.
     "cluster_label" (printf "%s.%s" .Release.Name .Release.Namespace)
     "join_members" (list (printf "%s:%d" (include "tempo.resourceName" (dict "ctx" . "component" "gossip-ring")) .Skein.ports.gossip))
   ) -}}
-  {{- if .Values.tls.existingSecret -}}
+  {{- if include "skein.connectsWithTls" . -}}
     {{- $_ := set $added "cluster" (dict "client_tls" (dict
       "tls_enabled" true
       "tls_ca_path" "/tls/ca.crt"

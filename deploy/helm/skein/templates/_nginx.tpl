@@ -25,7 +25,7 @@
   {{- range $value, $isLost := dict
     "gateway.basicAuth" (and $gateway.basicAuth.enabled (not (contains "auth_basic_user_file" $text)))
     "the certificate of the gateway" (and (include "skein.gatewayCertificate" .) (not (contains "ssl_certificate" $text)))
-    "tls.existingSecret" (and .Values.tls.existingSecret (not (contains "https" $text)))
+    "tls.existingSecret" (and (include "skein.connectsWithTls" .) (not (contains "https" $text)))
     "gateway.operations" (and (not $gateway.operations) (regexMatch `/shutdown\s*\{[^}]*proxy_pass` $text))
   -}}
     {{- if $isLost }}{{ fail (printf "gateway.nginxConfig.file ignores %s. Change the file, or pass --set gateway.nginxConfig.file=" $value) }}{{ end -}}
@@ -65,8 +65,8 @@ http {
     # nginx looks names up again when their DNS entries expire.
     resolver {{ .Values.gateway.nginxConfig.resolver | default (printf "%s.%s.svc.%s" .Values.global.dnsService .Values.global.dnsNamespace .Values.global.clusterDomain) }};
 
-    map "" $skein_http        { default {{ include "skein.scheme" . | lower }}; }
-    map "" $skein_grpc        { default {{ ternary "grpcs" "grpc" (not (empty .Values.tls.existingSecret)) }}; }
+    map "" $skein_http        { default {{ ternary "http" "https" (empty (include "skein.connectsWithTls" .)) }}; }
+    map "" $skein_grpc        { default {{ ternary "grpc" "grpcs" (empty (include "skein.connectsWithTls" .)) }}; }
     map "" $skein_queries     { default {{ include "skein.address" (dict "ctx" . "component" "query-frontend" "port" $http) }}; }
     map "" $skein_flight      { default {{ include "skein.address" (dict "ctx" . "component" "flight" "port" .Skein.ports.grpc) }}; }
     map "" $skein_distributor { default {{ include "skein.address" (dict "ctx" . "component" "distributor" "port" $http) }}; }

@@ -12,6 +12,9 @@
   {{- if and $release.IsUpgrade (ne $owner $.ctx.Chart.Name) -}}
     {{- fail (printf "%s %s still runs the pods of another chart. Flush and delete the old workloads first, as docs/guides/migrate-kubernetes.md describes" $kind .metadata.name) -}}
   {{- end -}}
+  {{- if and $release.IsUpgrade (ne $.component.key "gateway") (not $.ctx.Values.tls.skipUpgradeCheck) -}}
+    {{- include "skein.checkTlsUpgrade" (dict "ctx" $.ctx "workload" .) -}}
+  {{- end -}}
 {{- end -}}
 apiVersion: apps/v1
 kind: {{ $kind }}
@@ -45,7 +48,10 @@ metadata:
   labels:
     {{- merge $labels $values.podLabels | toYaml | nindent 4 }}
   annotations:
-    {{- merge (dict "checksum/config" (sha256sum .checksum)) $values.podAnnotations | toYaml | nindent 4 }}
+    {{- $annotations := dict "checksum/config" (sha256sum .checksum) }}
+    {{- $tlsMode := include "skein.tlsMode" .ctx }}
+    {{- if has $tlsMode (list "allow" "prefer") }}{{ $_ := set $annotations "skein/tls-mode" $tlsMode }}{{ end }}
+    {{- merge $annotations $values.podAnnotations | toYaml | nindent 4 }}
 spec:
   serviceAccountName: {{ include "tempo.serviceAccountName" .ctx }}
   enableServiceLinks: false

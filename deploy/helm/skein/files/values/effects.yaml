@@ -26,7 +26,7 @@ always:
   - server\.(httpListenPort|logLevel)|storage\.trace\.backend|(global_)?overrides\.per_tenant_override_config
   - traces\.(otlp\.(grpc|http)|jaeger\.(grpc|thrift(Binary|Compact|Http))|zipkin|opencensus)\.(enabled|receiverConfig\.endpoint)
   - traces\.otlp\.grpc\.port|queryFrontend\.service\.(httpMetrics|grpc)Port
-  - tls\.(existingSecret|serverName)|access\.existingSecret|metricsGenerator\.enabled
+  - tls\.(existingSecret|serverName|mode|skipUpgradeCheck)|access\.existingSecret|metricsGenerator\.enabled
   - serviceAccount\.(create|name|annotations|labels|imagePullSecrets|automountServiceAccountToken)
   - networkPolicy\.(enabled|from|gatewayFrom|ingress|allowExternal|explicitNamespacesSelector|egress\.(enabled|blockDNSResolution|ports|to))
   - gateway\.(enabled|verboseLogging|operations|tls\.existingSecret|image\.(registry|repository|tag|pullPolicy|pullSecrets))
