@@ -42,9 +42,9 @@ use crate::{
     progress::{PartSender, ReadSoFar},
     service::{
         SearchInput,
+        grafana::is_from_panel,
         metrics_query::MetricsInput,
         tags::{NamesInput, ValuesInput},
-        warning_series::is_from_panel,
     },
     threads,
     window::{Times, metrics_window},

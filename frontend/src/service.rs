@@ -4,9 +4,10 @@
 //! This file has searches and traces by id. [`metrics_query`] has TraceQL metrics, and [`tags`] has
 //! the names and values of attributes.
 
+pub(crate) mod grafana;
 pub(crate) mod metrics_query;
 pub(crate) mod tags;
-pub(crate) mod warning_series;
+mod warning_series;
 
 use std::time::Duration;
 

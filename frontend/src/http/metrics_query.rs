@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     Frontend,
-    service::{metrics_query::MetricsInput, warning_series::is_from_panel},
+    service::{
+        grafana::{is_from_panel, rejects_status},
+        metrics_query::MetricsInput,
+    },
     window::{Times, metrics_window, read_time},
 };
 
@@ -56,7 +59,10 @@ pub(super) async fn range(
     }
     let times = Times::of_nanos(input.start, input.end);
     let asked = frontend.query_range(&tenants, input, None).await;
-    let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    let (mut answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    if rejects_status(&headers) {
+        (answer.status, answer.message) = Default::default();
+    }
     let is_empty =
         answer.series.iter().flat_map(|series| &series.samples).all(|sample| sample.value == 0.0);
     let response = Format::Json.write(&frontend, &answer, &cost)?;
@@ -77,7 +83,10 @@ pub(super) async fn instant(
     }
     let times = Times::of_nanos(input.start, input.end);
     let asked = frontend.query_instant(&tenants, input, None).await;
-    let (answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    let (mut answer, cost) = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
+    if rejects_status(&headers) {
+        (answer.status, answer.message) = Default::default();
+    }
     let is_empty = answer.series.iter().all(|series| series.value == 0.0);
     let response = Format::Json.write(&frontend, &answer, &cost)?;
     drop(answer);

@@ -1,7 +1,6 @@
 //! Tells the users of Grafana that a metrics result is inexact. Its Tempo data source ignores the `status`
 //! and `message` of a response, so the warning is a series, in a form that the query's panel displays.
 
-use axum::http::HeaderMap;
 use skein_proto::{
     otlp::common::v1::{KeyValue, any_value},
     tempo::{Sample, TimeSeries},
@@ -11,25 +10,9 @@ use skein_series::compare::{META_TYPE, META_TYPES};
 use skein_spans::value::{Value, key_value};
 use skein_traceql::{MetricsExpr, MetricsFunction, OverTime, QueryBody};
 
-/// Enables or disables the series. Streaming needs it: over gRPC, Grafana sends the custom headers of
-/// the data source, but otherwise looks like any Go client.
-const SWITCH_HEADER: &str = "x-skein-warning-series";
-/// Grafana forwards this over HTTP for queries from a browser.
-const BROWSER_HEADER: &str = "x-datasource-uid";
-/// Rules and server-side expressions would take the warning for data. The standalone plugin does not
-/// forward `FromAlert`.
-const COMPUTING_HEADERS: [&str; 3] = ["fromalert", "x-rule-uid", "x-grafana-from-expr"];
-
 const BUCKET: &str = "__bucket";
-
-/// Returns true if the result of a request is only displayed.
-pub(crate) fn is_from_panel(headers: &HeaderMap) -> bool {
-    let is_enabled = match headers.get(SWITCH_HEADER) {
-        Some(value) => value.as_bytes().eq_ignore_ascii_case(b"true"),
-        None => headers.contains_key(BROWSER_HEADER),
-    };
-    is_enabled && !COMPUTING_HEADERS.iter().any(|it| headers.contains_key(*it))
-}
+/// The key of the card in a comparison. Its buttons put it into queries, so it must be an attribute.
+const CARD_ATTRIBUTE: &str = "span.skein.warning";
 
 /// Returns the series to add to the `result` of `query`: none if it is exact.
 pub(super) fn warning_series(
@@ -50,7 +33,7 @@ pub(super) fn warning_series(
     match function_of(&expr) {
         // Traces Drilldown shows a card per attribute, titled with its key, largest difference first.
         Some(MetricsFunction::Compare { .. }) => {
-            let labels = |group: &str| vec![label(META_TYPE, group), label(&text, "warning")];
+            let labels = |group: &str| vec![label(META_TYPE, group), label(CARD_ATTRIBUTE, &text)];
             META_TYPES
                 .into_iter()
                 .zip([0.0, 1.0])
@@ -129,7 +112,7 @@ mod tests {
         for (query, expected) in [
             ("{ name = `a | compare(` } | rate()", label("__warning", text)),
             ("{ } | histogram_over_time(duration)", label(BUCKET, "0.25 (Sampled)")),
-            ("{ } | compare({ status = error })", label(text, "warning")),
+            ("{ } | compare({ status = error })", label(CARD_ATTRIBUTE, text)),
         ] {
             assert_eq!(warning_series(query, &result, 0)[0].labels.last(), Some(&expected));
         }

@@ -77,6 +77,32 @@ fn only_grafana_panels_get_a_warning_series() {
     ] {
         assert!(!has_warning(SCANNED, &headers), "{headers:?}");
     }
+    // The buttons of a comparison card put its key into the query.
+    let headers = [PANEL, ("X-Scope-OrgID", tenant)];
+    let comparison = SCANNED.replace("count_over_time()", "compare({ status = error }, 1)");
+    let compared = metrics_with(skein, &comparison, &headers);
+    let card = &compared["series"].as_array().unwrap().last().unwrap()["labels"][1];
+    let (key, value) = (card["key"].as_str().unwrap(), &card["value"]["stringValue"]);
+    for query in [format!("{{ {key}={value} }} | rate()"), format!("{{ }} | rate() by ({key})")] {
+        metrics_with(skein, &query, &headers);
+    }
+    // Older versions of Grafana fail on fields that they do not know.
+    for path in ["/api/metrics/query_range", "/api/metrics/query"] {
+        let params =
+            [("q", SCANNED), ("start", "1654041600"), ("end", "1767225600"), ("step", "240h")];
+        for (header, has_status) in [
+            (("User-Agent", "curl/8.5.0"), true),
+            (("User-Agent", "Grafana/11.6.0"), false),
+            (("FromAlert", "true"), false),
+            (PANEL, false),
+        ] {
+            let headers = [header, ("X-Scope-OrgID", tenant)];
+            let answer =
+                wait(skein.client.request("GET", path, &params, &headers, Vec::new())).json();
+            let found = ["series", "status", "message"].map(|key| answer.get(key).is_some());
+            assert_eq!(found, [true, has_status, has_status], "{path} {header:?}");
+        }
+    }
     let mut request = tonic::Request::new(QueryInstantRequest {
         query: SCANNED.to_owned(),
         start: 1_654_041_600_000_000_000,

@@ -1,0 +1,33 @@
+//! Recognises the requests of Grafana's Tempo data source by their headers.
+
+use axum::http::{HeaderMap, header::USER_AGENT};
+
+/// Enables or disables the warning series. Streaming needs it: over gRPC, Grafana sends the custom
+/// headers of the data source, but otherwise looks like any Go client.
+const SWITCH_HEADER: &str = "x-skein-warning-series";
+/// Grafana forwards this over HTTP for queries from a browser.
+const BROWSER_HEADER: &str = "x-datasource-uid";
+/// Rules and server-side expressions would take the warning for data. The standalone plugin does not
+/// forward `FromAlert`.
+const COMPUTING_HEADERS: [&str; 3] = ["fromalert", "x-rule-uid", "x-grafana-from-expr"];
+
+/// Returns true if the result of a request is only displayed.
+pub(crate) fn is_from_panel(headers: &HeaderMap) -> bool {
+    let is_enabled = match headers.get(SWITCH_HEADER) {
+        Some(value) => value.as_bytes().eq_ignore_ascii_case(b"true"),
+        None => headers.contains_key(BROWSER_HEADER),
+    };
+    is_enabled && !is_computing(headers)
+}
+
+fn is_computing(headers: &HeaderMap) -> bool {
+    COMPUTING_HEADERS.iter().any(|it| headers.contains_key(*it))
+}
+
+/// Returns true if a metrics response in JSON must not have `status` and `message`. No version of
+/// Grafana shows them, and 11.5 to 12.0 fail on them as unknown fields.
+pub(crate) fn rejects_status(headers: &HeaderMap) -> bool {
+    headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Grafana"))
+        || headers.contains_key(BROWSER_HEADER)
+        || is_computing(headers)
+}
