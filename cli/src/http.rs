@@ -10,15 +10,8 @@ use super::access::{self, Access, innermost, without_password};
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Parts of the messages with which Tempo and Skein refuse a query at a limit, each with the key
-/// that sets the limit.
-const LIMITS: [(&str, &str); 5] = [
-    ("exceeds the maximum allowed duration", "query_frontend.metrics.max_duration"),
-    ("range specified by start and end exceeds", "query_frontend.search.max_duration"),
-    ("exceeds max limit", "query_frontend.search.max_result_limit"),
-    ("spans per span set exceeds", "query_frontend.search.max_spans_per_span_set"),
-    ("exceeds the configured maximum size", "query_frontend.max_query_expression_size_bytes"),
-];
+/// A part of the message with which a server refuses the time range of a metrics query.
+const METRICS_RANGE_REFUSAL: &str = "exceeds the maximum allowed duration";
 
 /// Returns an HTTP client without proxies for requests to `url`. It trusts the certificates that
 /// the system trusts, and those of `access`. Errors: `Invalid` for files without certificates.
@@ -281,13 +274,10 @@ impl Api {
                 _ if text.is_empty() => {
                     format!("{} returned {status} with an empty body", self.shown_url())
                 }
-                _ => match LIMITS.iter().find(|(part, _)| text.contains(part)) {
-                    Some((_, key)) if key.ends_with("metrics.max_duration") => format!(
-                        "{text} (server setting {key}; traceql_metrics() in skein sql accepts any time range)"
-                    ),
-                    Some((_, key)) => format!("{text} (server setting {key})"),
-                    None => text.to_owned(),
-                },
+                _ if text.contains(METRICS_RANGE_REFUSAL) => {
+                    format!("{text}; traceql_metrics() in skein sql accepts any time range")
+                }
+                _ => text.to_owned(),
             },
         )
     }

@@ -128,7 +128,7 @@ async fn fetch(
     };
     if error.message().contains("trace exceeds max size") {
         return Err(Error::invalid(format!(
-            "{error}; raise max_bytes_per_trace, or read the trace with skein sql"
+            "{error}; raise the limit, or read the trace with skein sql"
         )));
     }
     // The server's answer to an id that it does not know is empty.

@@ -158,9 +158,9 @@ async fn within<T>(limit: Duration, asked: impl Future<Output = Result<T>>) -> R
     }
     match tokio::time::timeout(limit, asked).await {
         Ok(answer) => answer.map_err(|error| client_status(&error)),
-        Err(_) => {
-            Err(Status::deadline_exceeded("unable to process request in the configured timeout"))
-        }
+        Err(_) => Err(Status::deadline_exceeded(
+            "unable to process request in the configured timeout (query_frontend.api_timeout)",
+        )),
     }
 }
 

@@ -65,7 +65,8 @@ impl Frontend {
         let bytes_max = self.settings.max_query_expression_size_bytes;
         if bytes_max > 0 && query.len() > bytes_max {
             return Err(Error::invalid(format!(
-                "TraceQL expression exceeds the configured maximum size of {bytes_max} bytes"
+                "TraceQL expression exceeds the configured maximum size of {bytes_max} bytes \
+                 (query_frontend.max_query_expression_size_bytes)"
             )));
         }
         Ok(())
@@ -209,7 +210,7 @@ impl Frontend {
         let limit = if input.limit == 0 { settings.default_result_limit } else { input.limit };
         if settings.max_result_limit > 0 && limit > settings.max_result_limit {
             return Err(Error::invalid(format!(
-                "limit {limit} exceeds max limit {}",
+                "limit {limit} exceeds max limit {} (query_frontend.search.max_result_limit)",
                 settings.max_result_limit
             )));
         }
@@ -221,7 +222,8 @@ impl Frontend {
         };
         if spans_max > 0 && spans > spans_max {
             return Err(Error::invalid(format!(
-                "spans per span set exceeds {spans_max}. received {spans}"
+                "spans per span set exceeds {spans_max}. received {spans} \
+                 (query_frontend.search.max_spans_per_span_set)"
             )));
         }
         let window = self.window(tenants, input.times)?;

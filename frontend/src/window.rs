@@ -60,7 +60,7 @@ impl Times {
 /// Returns the window of a search, or of a request for names and values. `since` has priority over
 /// both bounds. Without an end, the window ends now. Without a start, it has the longest allowed
 /// length, or no start if any length is allowed. Without both, it has the length in the settings.
-/// Errors: `Invalid`, with the same text as Tempo.
+/// Errors: `Invalid`, with the text of Tempo and the key of the limit.
 pub(crate) fn search_window(
     times: Times,
     now_unix_nano: u64,
@@ -95,8 +95,13 @@ pub(crate) fn search_window(
     let allowed = if times.end.is_none() { length_max + SLACK } else { length_max };
     if !length_max.is_zero() && !times.are_missing() && end - start > nanos(allowed) {
         let longest = format_duration(length_max);
+        let key = if length_max == settings.search.max_duration {
+            "query_frontend.search.max_duration"
+        } else {
+            "read.max_search_duration in the overrides"
+        };
         return Err(Error::invalid(format!(
-            "range specified by start and end exceeds {longest}. {}",
+            "range specified by start and end exceeds {longest}. {} ({key})",
             received()
         )));
     }
@@ -311,12 +316,12 @@ mod tests {
         check(
             20,
             0,
-            "range specified by start and end exceeds 168h0m0s. received start=20 end=1700000001",
+            "range specified by start and end exceeds 168h0m0s. received start=20 end=1700000001 (read.max_search_duration in the overrides)",
         );
         check(
             1000,
             1001 + 168 * 3600,
-            "range specified by start and end exceeds 168h0m0s. received start=1000 end=605801",
+            "range specified by start and end exceeds 168h0m0s. received start=1000 end=605801 (read.max_search_duration in the overrides)",
         );
     }
 

@@ -201,7 +201,10 @@ impl Evaluator {
             }
             read if read == RESULTS_MAX => Err(too_many(read, "as this is the maximum for a rule")),
             read if read == most => Err(too_many(read, "or raise the group's limit")),
-            read => Err(too_many(read, "or raise the memory or the series limit of queries")),
+            read => Err(too_many(
+                read,
+                "or raise query_frontend.max_memory_bytes or metrics.max_response_series",
+            )),
         }
     }
 

@@ -390,10 +390,7 @@ fn an_answer_that_a_limit_ends_names_the_limit() {
     let text = complaint(&mut shop.command(&["sql", statement, "--format=csv"]));
     assert!(text.contains("max_sql_rows"), "{text}");
     let text = complaint(&mut shop.command(&["query", "{ } | rate()", "--start=1d"]));
-    assert!(
-        text.contains("setting query_frontend.metrics.max_duration; traceql_metrics()"),
-        "{text}"
-    );
+    assert!(text.contains("(query_frontend.metrics.max_duration); traceql_metrics()"), "{text}");
     // `--start=3h` asks for exactly the longest range that is allowed. The range must not grow
     // while the request is on its way to the server.
     shop.succeed(&["query", "{ } | rate()", "--start=3h"]);

@@ -78,7 +78,7 @@ fn a_tenant_has_its_own_limits_and_they_change_while_the_process_runs() {
     let exceeds = |tenant: &str, length: u64, shown: &str| {
         let reply = search_of(client, tenant, length);
         let text = format!(
-            "range specified by start and end exceeds {shown}. received start=1000 end={}",
+            "range specified by start and end exceeds {shown}. received start=1000 end={} (read.max_search_duration in the overrides)",
             1000 + length
         );
         assert_eq!((reply.status, reply.text()), (400, text), "{tenant}");
@@ -356,7 +356,7 @@ fn a_query_ends_at_the_time_limit_and_a_full_queue_turns_away() {
     let late = wait(client.search(TENANT, "{}", SECONDS, 3));
     assert_eq!(
         (late.status, late.text().as_str()),
-        (503, "unable to process request in the configured timeout")
+        (503, "unable to process request in the configured timeout (query_frontend.api_timeout)")
     );
     until("the reads to end", PATIENCE, || stalled.store.waiting() == 0);
     until("the query to end", PATIENCE, || stalled.running() == 0.0);

@@ -19,6 +19,7 @@ use skein_spans::TraceId;
 use super::{
     HttpError,
     format::JSON,
+    trace::SIZE_KEY,
     trace::{LLM_MEMORY_FACTOR, SPANS_WRITTEN_HERE, write_elsewhere},
 };
 use crate::{
@@ -130,13 +131,13 @@ fn check_found(found: &[TraceResult; 2], bytes_max: usize) -> Result<(), HttpErr
     let bytes = found.each_ref().map(|trace| encoded_bytes(&trace.resource_spans));
     if bytes_max > 0 && bytes.iter().any(|&bytes| bytes > bytes_max) {
         let text = format!(
-            "partial traces cannot be diffed: a trace exceeds max size (max bytes: {bytes_max})"
+            "partial traces cannot be diffed: a trace exceeds max size (max bytes: {bytes_max}) {SIZE_KEY}"
         );
         return Err(HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, text));
     }
     if bytes_max > 0 && bytes.iter().sum::<usize>() > bytes_max {
         return Err(Error::exhausted(format!(
-            "the two traces together exceed max size (max bytes: {bytes_max})"
+            "the two traces together exceed max size (max bytes: {bytes_max}) {SIZE_KEY}"
         ))
         .into());
     }

@@ -83,7 +83,7 @@ pub(super) async fn time_limit(
     let ended = || {
         HttpError::new(
             StatusCode::SERVICE_UNAVAILABLE,
-            "unable to process request in the configured timeout",
+            "unable to process request in the configured timeout (query_frontend.api_timeout)",
         )
         .into_response()
     };
@@ -95,7 +95,7 @@ fn check_url(frontend: &Frontend, request: &Request) -> Result<(), HttpError> {
     if frontend.url_deny_list.iter().any(|pattern| pattern.is_match(url)) {
         return Err(HttpError::bad_request(format!(
             "Invalid request {url}. This query has been identified as one that destabilizes our system. Contact your system administrator for \
-             more information"
+             more information (query_frontend.url_deny_list)"
         )));
     }
     Ok(())

@@ -33,6 +33,9 @@ use super::{
 };
 use crate::{Frontend, jsonpb, llm, merge, trace_pieces::TracePieces, window::trace_window};
 
+/// Ends the messages about a trace that is too large.
+pub(super) const SIZE_KEY: &str = "(global.max_bytes_per_trace in the overrides)";
+
 pub(super) const PARAMETERS_V1: &[&str] = &["start", "end", "mode", "blockStart", "blockEnd"];
 
 /// The parameters that begin with `span_pruning` configure the pruning of spans in Tempo. Here they
@@ -117,7 +120,7 @@ fn check_size(
     if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
         return Err(HttpError::new(
             StatusCode::UNPROCESSABLE_ENTITY,
-            format!("trace exceeds max size (max bytes: {bytes_max})"),
+            format!("trace exceeds max size (max bytes: {bytes_max}) {SIZE_KEY}"),
         ));
     }
     Ok(())
@@ -152,7 +155,7 @@ pub(super) async fn v2(
     if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
         merge::trace::cut(&mut found.resource_spans, bytes_max);
         left_out.push(format!(
-            "Trace exceeds maximum size of {bytes_max} bytes, a partial trace is returned"
+            "Trace exceeds maximum size of {bytes_max} bytes, a partial trace is returned {SIZE_KEY}"
         ));
     }
     if found.filtered {

@@ -120,7 +120,9 @@ impl Search {
             Limit::All => (limit_max.saturating_add(1), true),
             Limit::AtMost(limit) if limit <= limit_max => (limit, false),
             Limit::AtMost(limit) => {
-                return Err(Error::invalid(format!("limit {limit} exceeds max limit {limit_max}")));
+                return Err(Error::invalid(format!(
+                    "limit {limit} exceeds max limit {limit_max} (query_frontend.search.max_result_limit)"
+                )));
             }
         };
         Ok(Self { filters, query, starts: start..=end, window, limit: limit as usize, wants_all })
@@ -181,7 +183,8 @@ impl<'a> TraceReader<'a> {
         if search.wants_all && matches.len() == search.limit {
             let limit_max = search.limit - 1;
             return Err(Error::invalid(format!(
-                "more than {limit_max} traces match: set a limit, or use a shorter time range"
+                "more than {limit_max} traces match: set a limit, or use a shorter time range \
+                 (query_frontend.search.max_result_limit)"
             )));
         }
         let spans_max = matches.iter().map(|(_, spans)| *spans).max().unwrap_or(0);

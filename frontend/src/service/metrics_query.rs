@@ -224,8 +224,13 @@ impl Frontend {
         let length = input.end - input.start;
         if !duration_max.is_zero() && length > nanos(duration_max) {
             let shown = format_duration(duration_max);
+            let key = if duration_max == settings.metrics.max_duration {
+                "query_frontend.metrics.max_duration"
+            } else {
+                "read.max_metrics_duration in the overrides"
+            };
             return Err(Error::invalid(format!(
-                "metrics query time range exceeds the maximum allowed duration of {shown}"
+                "metrics query time range exceeds the maximum allowed duration of {shown} ({key})"
             )));
         }
         if let Some(step) = input.step {
@@ -234,7 +239,8 @@ impl Frontend {
                 let least = std::time::Duration::from_nanos(length / intervals_max.max(1));
                 let step = format_duration(std::time::Duration::from_nanos(step));
                 return Err(Error::invalid(format!(
-                    "step of {step} is too small, minimum step for given range is {}",
+                    "step of {step} is too small, minimum step for given range is {} \
+                     (query_frontend.metrics.max_intervals)",
                     format_duration(least)
                 )));
             }
@@ -267,9 +273,12 @@ impl Frontend {
             result.series.extend(warning);
         }
         let of_limit = result.truncated.then(|| {
+            let is_configured = max_series == self.settings.metrics.max_response_series as usize;
+            let key =
+                if is_configured { "query_frontend.metrics.max_response_series" } else { "maxSeries" };
             format!(
                 "Response exceeds maximum series limit of {max_series}, a partial response is returned. Warning: the accuracy of each individual \
-                 value is not guaranteed."
+                 value is not guaranteed. The limit is set by {key}."
             )
         });
         let of_gaps = (result.stats.scans_with_gaps > 0).then(|| GAPS.to_owned());

@@ -86,7 +86,8 @@ impl Frontend {
                 .is_some_and(|filter| skein_traceql::condition_groups(&filter) > groups_max)
         {
             return Err(Error::invalid(format!(
-                "maximum condition groups reached (limit: {groups_max}). Reduce the number of OR conditions in the query"
+                "maximum condition groups reached (limit: {groups_max}). Reduce the number of OR conditions in the query \
+                 (read.max_condition_groups_per_tag_query in the overrides)"
             )));
         }
         Ok(())

@@ -214,15 +214,15 @@ fn limits_of_a_search_come_from_the_settings() {
     };
     ask(
         &[("q", "{}"), ("start", "1000000"), ("end", "2000000")],
-        "range specified by start and end exceeds 168h0m0s. received start=1000000 end=2000000",
+        "range specified by start and end exceeds 168h0m0s. received start=1000000 end=2000000 (query_frontend.search.max_duration)",
     );
     ask(
         &[("q", "{}"), ("start", "1000"), ("end", "2000"), ("limit", "1001")],
-        "limit 1001 exceeds max limit 1000",
+        "limit 1001 exceeds max limit 1000 (query_frontend.search.max_result_limit)",
     );
     ask(
         &[("q", "{}"), ("start", "1000"), ("end", "2000"), ("spss", "101")],
-        "spans per span set exceeds 100. received 101",
+        "spans per span set exceeds 100. received 101 (query_frontend.search.max_spans_per_span_set)",
     );
 }
 

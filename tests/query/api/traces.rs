@@ -172,7 +172,7 @@ fn a_trace_over_the_size_limit_is_refused_in_v1_and_partial_in_v2() {
         assert_eq!((v2.status, &v2.json()["status"]), (200, &json!("PARTIAL")), "{phase}");
         assert_eq!(
             v2.json()["message"],
-            "Trace exceeds maximum size of 20000 bytes, a partial trace is returned",
+            "Trace exceeds maximum size of 20000 bytes, a partial trace is returned (global.max_bytes_per_trace in the overrides)",
             "{phase}"
         );
         server.client().flush();

@@ -59,7 +59,7 @@ async fn a_request_ends_at_the_configured_time() {
     let answer = api.ask("/api/search", &[("x-scope-orgid", "slow")]).await;
     assert_eq!(
         (answer.status, answer.text()),
-        (503, "unable to process request in the configured timeout")
+        (503, "unable to process request in the configured timeout (query_frontend.api_timeout)")
     );
 }
 
@@ -112,19 +112,25 @@ async fn bounds_have_their_grpc_codes() {
     let invalid = |text: &str| (tonic::Code::InvalidArgument, text.to_owned());
     assert_eq!(
         refused(search("{}", 0, 0, 1061)).await,
-        invalid("range specified by start and end exceeds 1m0s. received start=1000 end=1061")
+        invalid(
+            "range specified by start and end exceeds 1m0s. received start=1000 end=1061 (read.max_search_duration in the overrides)"
+        )
     );
     assert_eq!(
         refused(search("{}", 262_145, 0, 1060)).await,
-        invalid("limit 262145 exceeds max limit 262144")
+        invalid("limit 262145 exceeds max limit 262144 (query_frontend.search.max_result_limit)")
     );
     assert_eq!(
         refused(search("{}", 0, 101, 1060)).await,
-        invalid("spans per span set exceeds 100. received 101")
+        invalid(
+            "spans per span set exceeds 100. received 101 (query_frontend.search.max_spans_per_span_set)"
+        )
     );
     assert_eq!(
         refused(search("{ .a = 1 } ", 0, 0, 1060)).await,
-        invalid("TraceQL expression exceeds the configured maximum size of 10 bytes")
+        invalid(
+            "TraceQL expression exceeds the configured maximum size of 10 bytes (query_frontend.max_query_expression_size_bytes)"
+        )
     );
     let slow = tokio::spawn({
         let mut client = grpc_client(&api).await;
@@ -148,7 +154,7 @@ async fn bounds_have_their_grpc_codes() {
         .search(as_tenant("slow", search("{}", 0, 0, 1060)))
         .await
         .unwrap_err();
-    let text = "unable to process request in the configured timeout";
+    let text = "unable to process request in the configured timeout (query_frontend.api_timeout)";
     assert_eq!((late.code(), late.message()), (tonic::Code::DeadlineExceeded, text));
     assert!(
         api.metrics().contains("skein_frontend_queries_running 0\n"),

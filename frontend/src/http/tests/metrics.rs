@@ -35,13 +35,13 @@ async fn metrics_queries_are_checked_in_order_and_laid_out() {
     check(
         &format!("{rate}&start=1&end=90000"),
         400,
-        "metrics query time range exceeds the maximum allowed duration of 24h0m0s",
+        "metrics query time range exceeds the maximum allowed duration of 24h0m0s (query_frontend.metrics.max_duration)",
     )
     .await;
     check(
         &format!("{rate}&start=1000&end=1360&step=35ms"),
         400,
-        "step of 35ms is too small, minimum step for given range is 36ms",
+        "step of 35ms is too small, minimum step for given range is 36ms (query_frontend.metrics.max_intervals)",
     )
     .await;
     check(&format!("{rate}&step=0"), 400, "step of 0s is too small, ").await;

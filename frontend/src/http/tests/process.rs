@@ -308,7 +308,7 @@ async fn one_port_speaks_http_and_grpc_and_stops_gracefully() {
     let long = client.search(with_tenant("a", search(&"x".repeat(131_073)))).await.unwrap_err();
     assert_eq!(
         long.message(),
-        "TraceQL expression exceeds the configured maximum size of 131072 bytes"
+        "TraceQL expression exceeds the configured maximum size of 131072 bytes (query_frontend.max_query_expression_size_bytes)"
     );
     let missing = client.search(search("{}")).await.unwrap_err();
     assert_eq!((missing.code(), missing.message()), (tonic::Code::Unauthenticated, "no org id"));

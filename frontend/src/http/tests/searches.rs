@@ -114,19 +114,23 @@ async fn wrong_search_parameters_are_named() {
         api.check(&format!("/api/search?{query}"), 400, expected).await
     };
     check("limit=0", "invalid limit: must be a positive number").await;
-    check("limit=262145", "limit 262145 exceeds max limit 262144").await;
-    check("spss=101", "spans per span set exceeds 100. received 101").await;
+    check(
+        "limit=262145",
+        "limit 262145 exceeds max limit 262144 (query_frontend.search.max_result_limit)",
+    )
+    .await;
+    check("spss=101", "spans per span set exceeds 100. received 101 (query_frontend.search.max_spans_per_span_set)").await;
     check("start=20&end=10", "http parameter start must be before end. received start=20 end=10")
         .await;
     check("start=20&end=20", "http parameter start must be before end. received start=20 end=20")
         .await;
     check(
         "start=20",
-        "range specified by start and end exceeds 168h0m0s. received start=20 end=1700000000",
+        "range specified by start and end exceeds 168h0m0s. received start=20 end=1700000000 (query_frontend.search.max_duration)",
     )
     .await;
     check(
-        "start=1&end=604802",
+        "start=1&end=604802 (query_frontend.search.max_duration)",
         "range specified by start and end exceeds 168h0m0s. received start=1 end=604802",
     )
     .await;
@@ -183,7 +187,7 @@ async fn wrong_search_parameters_are_named() {
 async fn the_size_of_a_query_is_checked_before_it_is_parsed() {
     let settings = FrontendSettings { max_query_expression_size_bytes: 1000, ..Default::default() };
     let api = Api::with(false, settings, QueryLimits::default());
-    let text = "TraceQL expression exceeds the configured maximum size of 1000 bytes";
+    let text = "TraceQL expression exceeds the configured maximum size of 1000 bytes (query_frontend.max_query_expression_size_bytes)";
     let long = "x".repeat(1001);
     for path in [
         "search?q=",

@@ -109,7 +109,7 @@ async fn names_are_asked_with_filter_and_window() {
         format!("/api/v2/search/tags?q=%7B{conditions}%7D")
     };
     assert_eq!(api.ask(&groups(100), &[]).await.status, 200);
-    let text = "maximum condition groups reached (limit: 100). Reduce the number of OR conditions in the query";
+    let text = "maximum condition groups reached (limit: 100). Reduce the number of OR conditions in the query (read.max_condition_groups_per_tag_query in the overrides)";
     api.check(&groups(101), 400, text).await;
 }
 

@@ -107,7 +107,7 @@ async fn limits_are_each_tenants_own() {
         "short",
         search(hours(2)),
         400,
-        "range specified by start and end exceeds 1h0m0s. received start=1000 end=8200",
+        "range specified by start and end exceeds 1h0m0s. received start=1000 end=8200 (read.max_search_duration in the overrides)",
     )
     .await;
     check("long", search(hours(200)), 200, "").await;
@@ -134,7 +134,7 @@ async fn limits_are_each_tenants_own() {
             assert_eq!(answer.text().contains(part), length > 60, "{tenant}: {}", answer.text());
         }
     };
-    metrics("short", 61, "metrics query time range exceeds the maximum allowed duration of 1m0s")
+    metrics("short", 61, "metrics query time range exceeds the maximum allowed duration of 1m0s (read.max_metrics_duration in the overrides)")
         .await;
     metrics("short", 60, "exceeds the maximum allowed duration").await;
 

@@ -159,8 +159,9 @@ async fn a_filtered_trace_says_so() {
         QueryLimits { max_bytes_per_trace: 100, ..Default::default() },
     );
     let answer = cut.ask(&format!("/api/v2/traces/{KNOWN_ID}?q=%7Bstatus=error%7D"), &[]).await;
-    let both =
-        format!("Trace exceeds maximum size of 100 bytes, a partial trace is returned; {message}");
+    let both = format!(
+        "Trace exceeds maximum size of 100 bytes, a partial trace is returned (global.max_bytes_per_trace in the overrides); {message}"
+    );
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&answer.body).unwrap()["message"], both);
 }
 
@@ -315,14 +316,18 @@ async fn an_unknown_trace_is_404_in_v1_and_empty_in_v2() {
 async fn a_trace_above_its_size_is_422_in_v1_and_partial_in_v2() {
     let limits = QueryLimits { max_bytes_per_trace: 180, ..Default::default() };
     let api = Api::with(false, FrontendSettings::default(), limits);
-    api.check(&format!("/api/traces/{KNOWN_ID}"), 422, "trace exceeds max size (max bytes: 180)")
-        .await;
+    api.check(
+        &format!("/api/traces/{KNOWN_ID}"),
+        422,
+        "trace exceeds max size (max bytes: 180) (global.max_bytes_per_trace in the overrides)",
+    )
+    .await;
     let answer = api.ask(&format!("/api/v2/traces/{KNOWN_ID}"), &[]).await;
     let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
     assert_eq!((answer.status, &json["status"]), (200, &"PARTIAL".into()));
     assert_eq!(
         json["message"],
-        "Trace exceeds maximum size of 180 bytes, a partial trace is returned"
+        "Trace exceeds maximum size of 180 bytes, a partial trace is returned (global.max_bytes_per_trace in the overrides)"
     );
     assert_eq!(
         json["trace"]["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap().len(),
