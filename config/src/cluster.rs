@@ -227,6 +227,13 @@ impl Memberlist {
         // An empty key has no value in YAML, and means the default.
         let mut section = section.clone();
         crate::yaml::remove_nulls(&mut section);
+        // Newer versions of Tempo also take one text with commas, and print the list in this form.
+        if let Some(members) = section.get_mut("join_members")
+            && let Some(text) = members.as_str()
+        {
+            let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
+            *members = Value::Sequence(names.map(Value::from).collect());
+        }
         crate::keyed::from_value("memberlist", section).map_err(Error::invalid)
     }
 }
@@ -258,6 +265,8 @@ mod tests {
         assert_eq!((found.bind_port, found.node_name.as_str()), (7950, ""));
         assert_eq!(found.join_members, ["gossip-ring:7946"]);
         assert_eq!(read("").unwrap(), Memberlist::default());
+        assert_eq!(read("{join_members: ''}").unwrap(), Memberlist::default());
+        assert_eq!(read("{join_members: 'a:1, b'}").unwrap().join_members, ["a:1", "b"]);
         assert!(
             read("{bind_port: x}").unwrap_err().message().starts_with("memberlist.bind_port: ")
         );

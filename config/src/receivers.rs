@@ -54,7 +54,7 @@ macro_rules! grpc_server {
             ("max_recv_msg_size_mib", Key(Integer)),
             ("tls", RECEIVER_TLS),
             ("auth", Refused(NO_AUTH)),
-            ("transport", Ignored),
+            ("transport dialer", Ignored),
             ("max_concurrent_streams", Ignored),
             ("read_buffer_size", Ignored),
             ("write_buffer_size", Ignored),
@@ -88,7 +88,7 @@ macro_rules! http_server {
             ("response_headers", Ignored),
             ("compression_algorithms", Ignored),
             ("read_timeout read_header_timeout write_timeout idle_timeout", Key(Kind::Duration)),
-            ("keep_alives_enabled", Ignored),
+            ("transport dialer keep_alives_enabled", Ignored),
             ("middlewares", Ignored),
             $($more),*
         ])

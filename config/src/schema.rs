@@ -242,6 +242,11 @@ pub const LIMITS: Node = Section(&[
             ("max_bytes_per_tag_values_query max_condition_groups_per_tag_query", Key(Integer)),
             ("max_sql_rows max_sql_bytes max_sql_memory_bytes", Key(Integer)),
             ("left_pad_trace_ids", Key(Bool)),
+            ("span_pruning_enabled", Missing("traces are always returned with all their spans")),
+            (
+                "span_pruning_awareness engine_bytes_tracking",
+                Missing("responses do not have this statistic"),
+            ),
             (
                 "max_blocks_per_tag_values_query unsafe_query_hints metrics_spanonly_fetch",
                 Unneeded(BY_ITSELF),
@@ -744,6 +749,9 @@ pub const LEGACY_OVERRIDES: &[(&str, &str)] = &[
     ("max_condition_groups_per_tag_query", "read.max_condition_groups_per_tag_query"),
     ("left_pad_trace_ids", "read.left_pad_trace_ids"),
     ("metrics_spanonly_fetch", "read.metrics_spanonly_fetch"),
+    ("span_pruning_enabled", "read.span_pruning_enabled"),
+    ("span_pruning_awareness", "read.span_pruning_awareness"),
+    ("engine_bytes_tracking", "read.engine_bytes_tracking"),
     ("unsafe_query_hints", "read.unsafe_query_hints"),
     ("block_retention", "compaction.block_retention"),
     ("compaction_window", "compaction.compaction_window"),

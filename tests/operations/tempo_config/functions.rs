@@ -123,3 +123,38 @@ fn each_line_of_the_log_is_json_if_log_format_says_so() {
     }
     assert_eq!(levels_with_name, ["warn"], "{log}");
 }
+
+#[test]
+fn the_newest_overrides_load_in_both_formats_and_in_both_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("tenants.yaml");
+    let flag = format!("-config.per-user-override-config={}", file.display());
+    for key in ["span_pruning_enabled", "span_pruning_awareness", "engine_bytes_tracking"] {
+        let (flat, scoped) = (format!("{{{key}: true}}"), format!("{{read: {{{key}: true}}}}"));
+        for (main, entry) in [
+            (format!("overrides: {flat}"), "{}"),
+            (format!("overrides: {{defaults: {scoped}}}"), "{}"),
+            (String::new(), flat.as_str()),
+            (String::new(), scoped.as_str()),
+        ] {
+            std::fs::write(&file, format!("overrides: {{shop: {entry}}}")).unwrap();
+            let (_, lines) = verified(&main, &[&flag]);
+            let is_named = |line: &String| line.starts_with("warning: ") && line.contains(key);
+            assert!(lines.iter().any(is_named), "{main} {entry}: {lines:?}");
+        }
+    }
+    let server = "{transport: tcp, dialer: {timeout: 5s}}";
+    let protocols = format!("{{grpc: {server}, http: {server}}}");
+    let (_, lines) =
+        verified(&format!("distributor: {{receivers: {{otlp: {{protocols: {protocols}}}}}}}"), &[]);
+    assert_eq!(lines.iter().filter(|line| line.contains(".dialer: ")).count(), 2, "{lines:?}");
+}
+
+#[test]
+fn join_members_may_be_a_text_with_commas() {
+    for members in ["''", "'a:7946,b:7946'"] {
+        let (_, lines) =
+            verified(&format!("memberlist: {{join_members: {members}}}"), &["-target=querier"]);
+        assert!(lines.iter().all(|line| !line.contains("join_members")), "{lines:?}");
+    }
+}
