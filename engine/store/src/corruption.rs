@@ -85,18 +85,18 @@ pub(crate) fn found_unreadable(path: &Path, error: &impl fmt::Display) {
 async fn fails_alone(store: &dyn ObjectStore, path: &Path, range: Option<Range<u64>>) -> bool {
     let probe = Path::from(PROBE);
     for reads in REREADS {
-        let probes: Vec<_> = (0..reads).map(|_| answers(store, &probe, None)).collect();
-        let rereads: Vec<_> = (0..reads).map(|_| answers(store, path, range.clone())).collect();
+        let probes: Vec<_> = (0..reads).map(|_| is_answered(store, &probe, None)).collect();
+        let rereads: Vec<_> = (0..reads).map(|_| is_answered(store, path, range.clone())).collect();
         // The object is read last, since an outage may end between the two.
         if join_all(probes).await.contains(&false) || join_all(rereads).await.contains(&true) {
             return false;
         }
     }
-    answers(store, &probe, None).await
+    is_answered(store, &probe, None).await
 }
 
 /// Returns true if the store returns these bytes, or says that the object does not exist.
-async fn answers(store: &dyn ObjectStore, path: &Path, range: Option<Range<u64>>) -> bool {
+pub async fn is_answered(store: &dyn ObjectStore, path: &Path, range: Option<Range<u64>>) -> bool {
     let options = Uncached::Bypass.apply(GetOptions::new().with_range(range));
     let read = async {
         let mut chunks = store.get_opts(path, options).await?.into_stream();

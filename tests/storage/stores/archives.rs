@@ -7,7 +7,7 @@ use super::{
     spans::{WINDOW, ask, count, on_bucket, send, spans, try_send},
     start_bucket,
 };
-use crate::support::harness::{Server, wait};
+use crate::support::harness::{PATIENCE, Server, until, wait};
 
 #[test]
 fn archived_objects_fail_only_the_queries_that_need_them() {
@@ -35,8 +35,9 @@ fn archived_objects_fail_only_the_queries_that_need_them() {
         wait(server.client().get("shop", "/api/search", &[("q", "{ }"), WINDOW[0], WINDOW[1]]));
     assert!(old.status >= 500 && old.text().contains("GLACIER"), "{}", old.text());
 
-    server.stop();
     bucket.set_archived([]);
+    assert_eq!(count(server.client(), "shop"), 3, "the failure is not remembered");
+    server.stop();
     server.restart();
     assert_eq!(count(server.client(), "shop"), 3);
 }
@@ -58,4 +59,11 @@ fn an_archived_meta_of_an_unindexed_block_fails_only_its_time_range() {
     let old =
         wait(server.client().get("shop", "/api/search", &[("q", "{ }"), WINDOW[0], WINDOW[1]]));
     assert!(old.status >= 500 && old.text().contains("meta.json"), "{}", old.text());
+    bucket.set_archived([]);
+    // Failed queries have the blocks listed again, but not without a break.
+    until("the block", PATIENCE, || {
+        let all = [("q", "{ }"), WINDOW[0], WINDOW[1]];
+        wait(server.client().get("shop", "/api/search", &all)).status == 200
+    });
+    assert_eq!(count(server.client(), "shop"), 3);
 }

@@ -42,7 +42,8 @@ const SINGLE_BUCKETS_MAX: usize = 64;
 const LARGE_LOOK_UPS_AT_ONCE: usize = 4;
 /// The most corrupt segments that are remembered.
 const CORRUPT_MAX: usize = 1_000;
-/// Reads of an unreadable segment fail without a request for this long, since each takes many retries.
+/// An unreadable segment is remembered for this long. Unless the store has refused it, its reads fail
+/// without a request meanwhile, since each takes many retries.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(60);
 
 /// The decoded content of a section.
@@ -58,8 +59,17 @@ type Key = (BlockId, u64, TypeId);
 /// Content and its size.
 type Entry = (Arc<dyn Any + Send + Sync>, usize);
 type Corrupt = Arc<Mutex<Vec<Damage>>>;
-/// The segments that are unreadable and that nothing can replace, each with its last error.
-type Unreadable = Arc<Mutex<HashMap<BlockId, (Stopwatch, String)>>>;
+/// The segments that are unreadable and that nothing can replace.
+type Unreadable = Arc<Mutex<HashMap<BlockId, Failure>>>;
+
+/// The last failed read of an unreadable segment.
+#[derive(Debug, Clone)]
+struct Failure {
+    since: Stopwatch,
+    error: String,
+    /// The read, if the store has refused it. A refusal is not retried, so asking again is cheap.
+    refused: Option<(Path, Range<u64>)>,
+}
 
 /// A segment that is missing or corrupt.
 #[derive(Debug)]
@@ -157,7 +167,7 @@ impl SegmentObject {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        check_readable(&self.unreadable, self.id)?;
+        check_readable(&*self.store, &self.unreadable, self.id).await?;
         let path = match self.source {
             Source::Cache | Source::Store => segment_path(&self.tenant, self.id),
             Source::Replica => segment_replica_path(&self.tenant, self.id),
@@ -191,6 +201,8 @@ impl SegmentObject {
     async fn diagnose(&self, path: &Path, range: Range<u64>, error: Error) -> Result<Error> {
         // The blocks of an archived or forbidden segment are probably in the same state.
         let may_rebuild = self.is_derived && error.kind() == ErrorKind::Unavailable;
+        let refused =
+            (error.kind() != ErrorKind::Unavailable).then(|| (path.clone(), range.clone()));
         let error = corruption::diagnose(&*self.store, path, Some(range), error).await;
         if error.kind() != ErrorKind::Unreadable || !self.reads_replicas {
             return Err(error.context(format!("reading {path}")));
@@ -204,8 +216,9 @@ impl SegmentObject {
             return Ok(Error::data(error.to_string()));
         }
         let mut unreadable = self.unreadable.lock();
-        unreadable.retain(|_, (since, _)| since.elapsed() < UNREADABLE_PAUSE);
-        unreadable.insert(self.id, (Stopwatch::start(), error.to_string()));
+        unreadable.retain(|_, failure| failure.since.elapsed() < UNREADABLE_PAUSE);
+        let since = Stopwatch::start();
+        unreadable.insert(self.id, Failure { since, error: error.to_string(), refused });
         Err(error)
     }
 
@@ -246,13 +259,26 @@ impl SegmentObject {
     }
 }
 
-fn check_readable(unreadable: &Unreadable, segment: BlockId) -> Result<()> {
-    match unreadable.lock().get(&segment) {
-        Some((since, error)) if since.elapsed() < UNREADABLE_PAUSE => {
-            Err(Error::new(ErrorKind::Unreadable, error.clone()))
-        }
-        _ => Ok(()),
+fn recent_failure(unreadable: &Unreadable, segment: BlockId) -> Option<Failure> {
+    unreadable.lock().get(&segment).filter(|it| it.since.elapsed() < UNREADABLE_PAUSE).cloned()
+}
+
+/// Errors: `Unreadable` if a read of the segment has failed lately, unless that read works again.
+async fn check_readable(
+    store: &dyn ObjectStore,
+    unreadable: &Unreadable,
+    segment: BlockId,
+) -> Result<()> {
+    let Some(Failure { error, refused, .. }) = recent_failure(unreadable, segment) else {
+        return Ok(());
+    };
+    if let Some((path, range)) = refused
+        && corruption::is_answered(store, &path, Some(range)).boxed().await
+    {
+        unreadable.lock().remove(&segment);
+        return Ok(());
     }
+    Err(Error::new(ErrorKind::Unreadable, error))
 }
 
 /// Returns None in place of an `Unreadable` error, for work that can do without one segment.
@@ -304,7 +330,7 @@ impl IndexSegments {
 
     /// Returns true if a segment was just found to be unreadable or archived.
     pub fn is_unreadable(&self, segment: BlockId) -> bool {
-        check_readable(&self.unreadable, segment).is_err()
+        recent_failure(&self.unreadable, segment).is_some()
     }
 
     /// Returns false if a segment is corrupt, and no replica stands in for it.
@@ -346,7 +372,7 @@ impl IndexSegments {
         fetch: impl Future<Output = Result<(T, usize)>>,
     ) -> Result<Arc<T>> {
         // A query that had to skip the traces of a segment must not go on to scan its blocks.
-        check_readable(&self.unreadable, segment.id)?;
+        check_readable(&*self.store, &self.unreadable, segment.id).await?;
         let key = (segment.id, place, TypeId::of::<T>());
         let (content, _) = match self.cache.look_up(&key) {
             Some(entry) => entry,
