@@ -121,6 +121,33 @@ fn findings(report: &Value) -> Vec<String> {
 }
 
 #[test]
+fn a_valid_object_under_another_name_is_found() {
+    let (mut server, other) = (with_indexed_block(), Server::start(nothing_is_cut()));
+    send(&other, 201..=400);
+    other.client().run_indexing();
+    server.stop();
+    let segment = |server: &Server| {
+        let mut files =
+            fs::read_dir(server.blocks().join("@catalog/periods").join(TENANT)).unwrap();
+        files.next().unwrap().unwrap().path()
+    };
+    let mut pairs = vec![[segment(&server), segment(&other)]];
+    for name in ["data.parquet", "index", "bloom-0", "meta.json"] {
+        pairs.push([only_file(&server, name), only_file(&other, name)]);
+    }
+    for [path, foreign] in pairs {
+        let good = fs::read(&path).unwrap();
+        fs::copy(foreign, &path).unwrap();
+        let (status, report) = verify(&server.blocks(), &[]);
+        // If an index and a meta disagree, the block is named by its data file.
+        let name = object(&server, &path).replace("/index", "/data.parquet");
+        let is_named = findings(&report).iter().any(|line| line.ends_with(&name));
+        assert!(status != 0 && is_named, "{name}: {report}");
+        fs::write(&path, good).unwrap();
+    }
+}
+
+#[test]
 fn a_flipped_duration_fails_queries_and_is_not_copied() {
     const DURATIONS: &str =
         "SELECT * FROM spans WHERE start_time < to_timestamp(1700000201) ORDER BY span_id";

@@ -155,9 +155,17 @@ impl SegmentWriter {
     /// object of an earlier version, only the report is verified. Cost: two requests, and one per
     /// 8 MiB. Errors: `NotFound`, `Data`, and those of the store.
     pub async fn verify(store: &dyn ObjectStore, path: &Path) -> Result<Integrity> {
-        let (report_start, _) = find_report(store, path).await?;
+        Ok(Self::verify_with_report(store, path).await?.0)
+    }
+
+    /// Works like [`verify`](Self::verify), and also returns the report.
+    pub async fn verify_with_report(
+        store: &dyn ObjectStore,
+        path: &Path,
+    ) -> Result<(Integrity, Bytes)> {
+        let (report_start, report) = find_report(store, path).await?;
         let Some(end) = report_start.checked_sub(SEAL_BYTES) else {
-            return Ok(Integrity::NoChecksum);
+            return Ok((Integrity::NoChecksum, report));
         };
         let (mut crc, mut from) = (crc32fast::Hasher::new(), 0);
         while end - from > VERIFIED_BYTES {
@@ -168,8 +176,8 @@ impl SegmentWriter {
         let (last, seal) = last.split_at(last.len().saturating_sub(SEAL_BYTES as usize));
         crc.update(last);
         match (seal.starts_with(&SEAL), seal.ends_with(&crc.finalize().to_le_bytes())) {
-            (true, true) => Ok(Integrity::Verified),
-            (false, false) => Ok(Integrity::NoChecksum),
+            (true, true) => Ok((Integrity::Verified, report)),
+            (false, false) => Ok((Integrity::NoChecksum, report)),
             _ => Err(corruption::found(path, "checksum mismatch")),
         }
     }

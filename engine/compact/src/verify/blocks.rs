@@ -20,10 +20,11 @@ use skein_catalog::{
         read_verified,
     },
 };
-use skein_spans::BlockId;
+use skein_spans::{BlockId, TraceId};
 use skein_store::corruption;
 
 use super::{Depth, Integrity, ObjectKind, Problem, Verdict, Verifier, reads::Reads};
+use crate::ids::read_trace_ids;
 
 /// A Tempo block is decoded in slices of about this many spans.
 const SLICE_SPANS: u64 = 65_536;
@@ -134,6 +135,27 @@ async fn decode_row_groups(block: &OpenBlock) -> Result<()> {
     Ok(())
 }
 
+/// Reports the bloom filters that lack a trace of the block. That of another block has a valid
+/// checksum, but hides traces from lookups by id.
+async fn compare_blooms(
+    store: &Arc<dyn ObjectStore>,
+    meta: &BlockMeta,
+    verdict: &mut Verdict,
+) -> Result<()> {
+    let ids = read_trace_ids(store.clone(), Arc::new(meta.clone())).await?;
+    for shard in 0..meta.bloom_shards {
+        let path = meta.object_path(&bloom_name(shard));
+        let bloom = Bloom::parse(meta, &store.get(&path).await?.bytes().await?)?;
+        let ids = ids.iter().map(|id| TraceId(id.to_be_bytes()));
+        let mut own = ids.filter(|id| Bloom::shard_of(meta, *id) == shard);
+        if !own.all(|id| bloom.may_contain(id)) {
+            let error = corruption::found(&path, "it lacks traces of its block");
+            verdict.add(&path, ObjectKind::Bloom, Err(error));
+        }
+    }
+    Ok(())
+}
+
 fn is_not_found<T>(result: &Result<T>) -> bool {
     result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
@@ -169,6 +191,14 @@ impl Verifier {
             },
         };
         verify_content(&self.store, &meta, self.depth, &mut verdict).await;
+        let has_own_blooms = meta.tempo.is_none() && meta.parts.is_empty();
+        if self.depth == Depth::Full
+            && has_own_blooms
+            && verdict.findings.is_empty()
+            && let Err(error) = compare_blooms(&self.store, &meta, &mut verdict).boxed().await
+        {
+            verdict.add(&meta.object_path(INDEX_NAME), ObjectKind::Block, Err(error));
+        }
         if verdict.has_missing()
             && is_not_found(&self.store.head(&path).await.map_err(Error::from))
             && matches!(self.indexed(tenant, id, serial).await, Ok(None))

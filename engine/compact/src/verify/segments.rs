@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, path::Path};
+use serde::Deserialize;
 use skein_base::{
     error::{ErrorKind, Result},
     tenant::TenantId,
@@ -15,6 +16,7 @@ use skein_catalog::{
     segment::{IndexSegments, SegmentWriter, segment_path},
 };
 use skein_spans::BlockId;
+use skein_store::corruption;
 use skein_summary::{
     calls::CallDirectory,
     names,
@@ -68,11 +70,29 @@ pub async fn verify_segment(
     Ok(Integrity::Verified)
 }
 
+/// Verifies all bytes of the object `path`. Its checksums would hold under any name, so this also
+/// returns whether it was written as the segment `id`. If not, it may still be a copy that a repair
+/// has made, which only the manifest can tell. Errors: those of [`SegmentWriter::verify`].
+async fn verify_whole(
+    store: &dyn ObjectStore,
+    path: &Path,
+    id: BlockId,
+) -> Result<(Integrity, bool)> {
+    #[derive(Deserialize)]
+    struct JobReport {
+        id: BlockId,
+    }
+    let (integrity, report) = SegmentWriter::verify_with_report(store, path).await?;
+    Ok((integrity, serde_json::from_slice::<JobReport>(&report).is_ok_and(|it| it.id == id)))
+}
+
 impl Verifier {
     pub(super) async fn verify_named_segment(&self, tenant: &TenantId, id: BlockId) -> Verdict {
         let (path, mut verdict) = (segment_path(tenant, id), Verdict::default());
-        let whole = SegmentWriter::verify(&*self.store, &path).await;
-        if matches!(whole, Ok(Integrity::Verified)) {
+        let whole = verify_whole(&*self.store, &path, id).await;
+        let is_intact = matches!(whole, Ok((Integrity::Verified, true)));
+        let whole = whole.map(|(integrity, _)| integrity);
+        if is_intact {
             verdict.add(&path, ObjectKind::Segment, whole);
             return verdict;
         }
@@ -115,6 +135,30 @@ impl Verifier {
             }
         }
         verdict
+    }
+
+    /// Verifies that the object `path` is an intact replica of the segment `id`.
+    pub(super) async fn verify_replica(
+        &self,
+        tenant: &TenantId,
+        path: &Path,
+        id: BlockId,
+    ) -> Result<Integrity> {
+        let (integrity, is_original) = verify_whole(&*self.store, path, id).await?;
+        let manifest = if is_original { None } else { self.manifest(tenant).await? };
+        let segments = manifest.map(|manifest| manifest.segments).unwrap_or_default();
+        let Some(segment) = segments.iter().find(|it| it.id == id) else { return Ok(integrity) };
+        let size = self.store.head(path).await?.size;
+        let sections = [Some(segment.blocks), segment.rollup, segment.corrections];
+        for section in sections.into_iter().flatten().filter(|it| it.bytes > 0) {
+            let range = section.offset..section.offset.saturating_add(section.bytes);
+            if range.end > size
+                || crc32fast::hash(&self.store.get_range(path, range).await?) != section.crc
+            {
+                return Err(corruption::found(path, "it has the bytes of another index segment"));
+            }
+        }
+        Ok(integrity)
     }
 
     /// Compares the totals of a segment that cannot name its blocks with the blocks in the store.

@@ -2,7 +2,7 @@
 
 use object_store::{ObjectStoreExt, path::Path};
 use skein_base::{error::Result, tenant::TenantId};
-use skein_catalog::{deletions, kept, manifest::Manifest, segment::SegmentWriter, tombstones};
+use skein_catalog::{deletions, kept, manifest::Manifest, tombstones};
 use skein_spans::BlockId;
 use skein_store::{checksum, corruption};
 
@@ -45,10 +45,12 @@ impl Verifier {
         let store = &*self.store;
         let last = parts.last().copied().unwrap_or_default();
         let (tenant, id) = (TenantId::parse(last).ok(), BlockId::parse(last).ok());
+        if let (["@catalog", "replicas", owner, _], Some(id)) = (parts, id)
+            && let Ok(owner) = TenantId::parse(owner)
+        {
+            return self.verify_replica(&owner, path, id).await.map(Some);
+        }
         let is_json = match parts {
-            ["@catalog", "replicas", _, _] if id.is_some() => {
-                return SegmentWriter::verify(store, path).await.map(Some);
-            }
             ["@catalog", "replicas", _, "manifest.json"] | [OVERRIDES, _, _] => true,
             ["@catalog", "scrub"] | ["@cluster", "scheduler"] => true,
             ["@catalog", _, _] | ["@kept", _] | ["@cluster", "logs" | "rules", _] => {
