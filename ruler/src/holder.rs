@@ -176,12 +176,20 @@ impl<'a> Holder<'a> {
                 tracing::warn!(tenant = %self.tenant.id, %error, "failed to write stale markers for removed series");
             }
         }
+        self.merge_equal_alerts();
         self.rule_memory =
             self.memory.of_rules(self.state.listing.rules.iter().map(|it| it.bytes()));
         self.files = Some(files);
         self.news_since.get_or_insert(now);
         self.delivery.hurry();
         self.show();
+    }
+
+    fn merge_equal_alerts(&mut self) {
+        let (receivers, tenant) = (&self.shared.receivers, &self.tenant.id);
+        if receivers.webhook.is_some() {
+            self.state.merge_equal_alerts(|alert| receivers.labels(alert, tenant));
+        }
     }
 
     fn trim_outbox(&mut self) {
@@ -260,6 +268,7 @@ impl<'a> Holder<'a> {
         }
         self.rule_memory[at].set(after.bytes());
         self.state.listing.rules[at] = Arc::new(RuleState { evaluation_seconds: seconds, ..after });
+        self.merge_equal_alerts();
         self.is_changed = true;
     }
 

@@ -76,7 +76,7 @@ impl Receivers {
     }
 
     /// Returns the labels with which an alert is sent, or None if relabelling drops it.
-    fn labels(&self, alert: &Alert, tenant: &TenantId) -> Option<Labels> {
+    pub(crate) fn labels(&self, alert: &Alert, tenant: &TenantId) -> Option<Labels> {
         let labels = self.external_labels.added_to(&alert.labels, tenant);
         self.relabelling.relabel(labels.iter()).map(Labels::from_iter)
     }

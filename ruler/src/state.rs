@@ -2,7 +2,7 @@
 //! that another process needs to go on, even if a file is broken by then.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
 
@@ -57,6 +57,9 @@ pub(crate) struct Outbox {
     pub(crate) ended: Vec<Arc<Message>>,
     /// The messages that the webhook has not accepted yet, the oldest first.
     pub(crate) webhook: VecDeque<Arc<Message>>,
+    /// How many of the last of these [`TenantState::merge_equal_alerts`] has not seen.
+    #[serde(skip)]
+    unmerged: usize,
 }
 
 /// All that is saved for a tenant.
@@ -145,6 +148,7 @@ impl Outbox {
         self.next_number += 1;
         self.ended.extend(ended_at.map(|_| message.clone()));
         self.webhook.push_back(message);
+        self.unmerged += 1;
     }
 
     /// Drops the messages that are too old, or too many for `bytes_max` in each list. Returns how
@@ -174,6 +178,41 @@ fn beyond<'a>(
 }
 
 impl TenantState {
+    /// Drops those new messages for the webhook that are no news to it. It knows an alert by the labels
+    /// that `sent_labels` returns, so equal alerts are one, which fires from the first start to the
+    /// last end. The listing must show the changes that the messages tell of.
+    pub(crate) fn merge_equal_alerts(&mut self, sent_labels: impl Fn(&Alert) -> Option<Labels>) {
+        #[derive(Default)]
+        struct Firing {
+            now: isize,
+            change: isize,
+        }
+        let Outbox { webhook, unmerged, .. } = &mut self.outbox;
+        let new = webhook.split_off(webhook.len().saturating_sub(std::mem::take(unmerged)));
+        let identity = |alert: &Alert| sent_labels(alert).map(|labels| labels.digest());
+        let new = Vec::from_iter(new.into_iter().filter_map(|it| Some((identity(&it.alert)?, it))));
+        if new.is_empty() {
+            return;
+        }
+        let mut counts: HashMap<[u64; 2], Firing> = HashMap::new();
+        for (id, message) in &new {
+            counts.entry(*id).or_default().change +=
+                if message.ended_at.is_some() { -1 } else { 1 };
+        }
+        let firing = self.listing.alerts().filter(|alert| alert.fired_at.is_some());
+        for id in firing.filter_map(identity) {
+            counts.entry(id).and_modify(|firing| firing.now += 1);
+        }
+        for (id, message) in new {
+            let Some(Firing { now, change }) = counts.get(&id) else { continue };
+            let is_news = if message.ended_at.is_some() { *now == 0 } else { now <= change };
+            if is_news {
+                counts.remove(&id);
+                webhook.push_back(message);
+            }
+        }
+    }
+
     /// Returns the alerts for an Alertmanager, each with its `endsAt`. If an alert fires again, or
     /// another rule has the same one, its earlier end is left out.
     pub(crate) fn for_alertmanager(&self, now: u32) -> Vec<(Alert, u32)> {
@@ -258,6 +297,31 @@ mod tests {
         assert!(outbox.is_empty());
         (0..10).for_each(|_| outbox.add(Alert::default(), Some(90), 100));
         assert_eq!((outbox.trim(100, 3 * Alert::default().bytes()), outbox.ended.len()), (7, 3));
+    }
+
+    #[test]
+    fn equal_alerts_fire_from_the_first_start_to_the_last_end() {
+        let mut state =
+            TenantState { listing: evaluated(&["alert: A, expr: '{}'"]), ..Default::default() };
+        let alert = |pod: char| Alert {
+            labels: Labels::from_iter([("pod", pod.to_string())]),
+            fired_at: Some(60),
+            ..Alert::default()
+        };
+        let mut before = "";
+        for (pods, news) in [("ab", "F"), ("b", ""), ("c", ""), ("cd", ""), ("", "e"), ("a", "F")] {
+            for pod in before.chars().filter(|pod| !pods.contains(*pod)) {
+                state.outbox.add(alert(pod), Some(120), 120);
+            }
+            for pod in pods.chars().filter(|pod| !before.contains(*pod)) {
+                state.outbox.add(alert(pod), None, 120);
+            }
+            Arc::make_mut(&mut state.listing.rules[0]).alerts = pods.chars().map(alert).collect();
+            state.merge_equal_alerts(|_| Some(Labels::default()));
+            let sent = state.outbox.webhook.drain(..).map(|it| it.ended_at.map_or('F', |_| 'e'));
+            assert_eq!(sent.collect::<String>(), news, "from {before:?} to {pods:?}");
+            before = pods;
+        }
     }
 
     #[test]

@@ -68,6 +68,34 @@ fn alerts_are_relabelled_after_they_get_their_external_labels() {
 }
 
 #[test]
+fn alerts_that_relabelling_makes_equal_fire_until_the_last_one_ends() {
+    let (rules, webhook) = (Rules::new(), Hook::start());
+    let _server = rules.start(json!({ "ruler": {
+        "webhook_url": webhook.url,
+        "alert_relabel_configs": [{ "action": "labeldrop", "regex": "pod" }],
+    } }));
+    // The outbox keeps its order, so the alert `Step` shows that all earlier messages have come.
+    let statuses_with = |step: usize, pods: &[&str]| {
+        let down = |pod| format!("alert: Down, sql: SELECT 1 AS value, labels: {{ pod: {pod} }}");
+        let down = Vec::from_iter(pods.iter().map(down));
+        let mut all = Vec::from_iter(down.iter().map(String::as_str));
+        let marker = format!("alert: Step{step}, sql: SELECT 1 AS value, for: 1s");
+        all.push(&marker);
+        rules.write("shop/a.yaml", &group("1s", &all));
+        let statuses = |name: &str| {
+            let messages = webhook.messages(TENANT).into_iter();
+            let own = messages.filter(|message| message["commonLabels"]["alertname"] == name);
+            Vec::from_iter(own.map(|message| message["status"].clone()))
+        };
+        until("the step", PATIENCE, || !statuses(&format!("Step{step}")).is_empty());
+        statuses("Down")
+    };
+    assert_eq!(statuses_with(1, &["a", "b"]), ["firing"]);
+    assert_eq!(statuses_with(2, &["b"]), ["firing"]);
+    assert_eq!(statuses_with(3, &[]), ["firing", "resolved"]);
+}
+
+#[test]
 fn a_read_key_is_enough_for_the_requests_of_grafana() {
     let (rules, keys) = (Rules::new(), Keys::new());
     let limits = json!({ "query_frontend": { "max_query_expression_size_bytes": 20 } });
