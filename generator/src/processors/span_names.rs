@@ -5,6 +5,10 @@
 //! when it has seen two different ids, or more than [`WORDS_MAX`] other words. Words that were
 //! already frequent by then keep their own series, and so does the first word unless it is an id.
 //!
+//! A variable part may contain separators, as a slug or a base64 token does. So words form *segments*,
+//! such as the parts of a path, and a name's length is its number of segments. A whole segment is
+//! replaced if it looks random where several others did, or if it begins with a variable word.
+//!
 //! The tree stores only the hashes of paths, so its memory does not depend on the length of names.
 
 use std::hash::{BuildHasher, Hash};
@@ -22,6 +26,12 @@ const FREQUENT: u32 = 3;
 /// The most words that a tenant's trees remember. With full trees, every unknown id is replaced.
 const KNOWN_WORDS_MAX: usize = 100_000;
 const UUID_BYTES: usize = 36;
+/// The most distinct random segments at a position that is not variable. A few may be real names.
+const TOKENS_MAX: u32 = 3;
+/// A shorter segment cannot be told from a name.
+const TOKEN_BYTES_MIN: usize = 16;
+/// The characters that separate words, but not segments.
+const INNER_SEPARATORS: [char; 7] = ['-', '_', '.', '+', '~', '%', '@'];
 
 /// Sanitizes the span names in the keys of series.
 #[derive(Debug, Default)]
@@ -86,7 +96,25 @@ struct Patterns {
     text: String,
 }
 
-/// The ids, or the other words, that follow one prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Kind {
+    Word,
+    Id,
+    /// A segment that looks random.
+    Token,
+}
+
+impl Kind {
+    fn distinct_max(self) -> u32 {
+        match self {
+            Self::Word => WORDS_MAX,
+            Self::Id => 1,
+            Self::Token => TOKENS_MAX,
+        }
+    }
+}
+
+/// The words of one kind that follow one prefix.
 #[derive(Debug, Default)]
 struct Position {
     words: u32,
@@ -105,33 +133,76 @@ impl Patterns {
     /// Adds a name, and returns its pattern.
     fn learn(&mut self, service: &str, name: &str, now_unix_milli: i64) -> &str {
         self.text.clear();
-        let mut path = hash((service, words(name).count()));
-        for (at, (delimiter, word)) in words(name).enumerate() {
-            let is_id = is_id(word);
-            let is_kept = word.is_empty()
-                || (at == 0 && !is_id)
-                || self.keeps(hash((path, delimiter, is_id)), word, is_id, now_unix_milli);
-            let shown = if is_kept { word } else { WILDCARD };
-            self.text.extend([delimiter, shown]);
-            path = hash((path, delimiter, if is_id { WILDCARD } else { shown }));
+        let mut path = hash((service, segments(name).count()));
+        for (at, (delimiter, segment)) in segments(name).enumerate() {
+            self.text.push_str(delimiter);
+            let start = hash((path, delimiter));
+            path = match self.learn_token(start, segment, now_unix_milli) {
+                Some(path) => path,
+                None => self.learn_words(start, segment, at == 0, now_unix_milli),
+            };
         }
         &self.text
     }
 
+    /// Adds a segment if it is a token, and returns the path after it.
+    fn learn_token(&mut self, path: u64, segment: &str, now_unix_milli: i64) -> Option<u64> {
+        if segment.len() < TOKEN_BYTES_MIN {
+            return None;
+        }
+        let (label, token) = segment.split_at(label_bytes(segment));
+        let (position, shape) = (hash((path, label, Kind::Token)), Shape::of(token));
+        if !(shape.is_random() || shape.may_be_random() && self.is_variable(position)) {
+            return None;
+        }
+        let is_kept = self.keeps(position, token, Kind::Token, now_unix_milli);
+        self.text.extend([label, if is_kept { token } else { WILDCARD }]);
+        Some(hash((path, label, WILDCARD)))
+    }
+
+    /// Adds the words of a segment, and returns the path after it.
+    fn learn_words(
+        &mut self,
+        mut path: u64,
+        segment: &str,
+        begins_name: bool,
+        now_unix_milli: i64,
+    ) -> u64 {
+        for (at, (delimiter, word)) in words(segment).enumerate() {
+            let kind = if is_id(word) { Kind::Id } else { Kind::Word };
+            let is_kept = word.is_empty()
+                || (begins_name && at == 0 && kind == Kind::Word)
+                || self.keeps(hash((path, delimiter, kind)), word, kind, now_unix_milli);
+            let shown = if is_kept { word } else { WILDCARD };
+            self.text.extend([delimiter, shown]);
+            let ends_segment =
+                !is_kept && at == 0 && self.is_variable(hash((path, delimiter, Kind::Word)));
+            path = hash((path, delimiter, if kind == Kind::Id { WILDCARD } else { shown }));
+            if ends_segment {
+                break;
+            }
+        }
+        path
+    }
+
+    fn is_variable(&self, position: u64) -> bool {
+        self.positions.get(&position).is_some_and(|it| it.replaced_unix_milli.is_some())
+    }
+
     /// Notes `word` at a position. Returns false if it is a variable part.
-    fn keeps(&mut self, position: u64, word: &str, is_id: bool, now_unix_milli: i64) -> bool {
+    fn keeps(&mut self, position: u64, word: &str, kind: Kind, now_unix_milli: i64) -> bool {
         let is_full = self.words.len().max(self.positions.len()) >= KNOWN_WORDS_MAX;
         if is_full && !self.positions.contains_key(&position) {
-            return !is_id;
+            return kind == Kind::Word;
         }
         let (here, key) = (self.positions.entry(position).or_default(), hash((position, word)));
         let is_variable = here.replaced_unix_milli.is_some();
         match self.words.get_mut(&key) {
-            Some(known) if !is_variable || (!is_id && known.sightings >= FREQUENT) => {
+            Some(known) if !is_variable || (kind == Kind::Word && known.sightings >= FREQUENT) => {
                 known.sightings = known.sightings.saturating_add(1);
                 known.seen_unix_milli = now_unix_milli;
             }
-            None if !is_variable && here.words < if is_id { 1 } else { WORDS_MAX } => {
+            None if !is_variable && here.words < kind.distinct_max() => {
                 if !is_full {
                     here.words += 1;
                     self.words.insert(
@@ -163,6 +234,84 @@ fn hash(value: impl Hash) -> u64 {
     FixedState::default().hash_one(value)
 }
 
+/// Returns each segment with the delimiters before it. The last segment may be empty.
+fn segments(mut name: &str) -> impl Iterator<Item = (&str, &str)> {
+    let is_inner = |c: char| c.is_alphanumeric() || INNER_SEPARATORS.contains(&c);
+    std::iter::from_fn(move || {
+        if name.is_empty() {
+            return None;
+        }
+        let (delimiter, rest) = name.split_at(name.find(is_inner).unwrap_or(name.len()));
+        // The value of a parameter may be base64, which has slashes.
+        let is_value = delimiter.ends_with('=');
+        let end = rest.find(|c: char| !(is_inner(c) || is_value && c == '/')).unwrap_or(rest.len());
+        name = &rest[end..];
+        Some((delimiter, &rest[..end]))
+    })
+}
+
+/// Returns the length of the plain words before a token, such as `reset-`.
+fn label_bytes(segment: &str) -> usize {
+    let is_plain = |part: &&str| {
+        part.strip_suffix(INNER_SEPARATORS).is_some_and(|word| {
+            word.len() >= 4
+                && word.bytes().all(|byte| byte.is_ascii_alphabetic())
+                && word.bytes().skip(1).filter(u8::is_ascii_uppercase).count() * 5 < word.len()
+        })
+    };
+    segment.split_inclusive(INNER_SEPARATORS).take_while(is_plain).map(str::len).sum()
+}
+
+/// How often a text changes between digits, upper and lower case. Base64 begins a new run about every
+/// second character, and a name in camel case every fifth. Numbers, hashes and UUIDs are left out,
+/// since they are replaced as words.
+#[derive(Debug, Default)]
+struct Shape {
+    characters: usize,
+    runs: usize,
+    has_upper: bool,
+    has_lower: bool,
+    has_digit: bool,
+}
+
+impl Shape {
+    fn of(text: &str) -> Self {
+        let mut shape = Self::default();
+        for (_, word) in words(text).filter(|(_, word)| !is_hexadecimal(word)) {
+            let mut last = b' ';
+            for byte in word.bytes().filter(u8::is_ascii_alphanumeric) {
+                let continues = match byte {
+                    b'0'..=b'9' => last.is_ascii_digit(),
+                    b'A'..=b'Z' => last.is_ascii_uppercase(),
+                    _ => last.is_ascii_alphabetic(),
+                };
+                shape.characters += 1;
+                shape.runs += usize::from(!continues);
+                shape.has_upper |= byte.is_ascii_uppercase();
+                shape.has_lower |= byte.is_ascii_lowercase();
+                shape.has_digit |= byte.is_ascii_digit();
+                last = byte;
+            }
+        }
+        shape
+    }
+
+    fn is_random(&self) -> bool {
+        self.may_be_random()
+            && self.characters >= TOKEN_BYTES_MIN
+            && self.runs * 12 >= self.characters * 5
+    }
+
+    /// Returns true for nearly all tokens, but also for some names.
+    fn may_be_random(&self) -> bool {
+        self.has_upper && self.has_lower && (self.has_digit || self.runs * 5 >= self.characters)
+    }
+}
+
+fn is_hexadecimal(word: &str) -> bool {
+    word.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+}
+
 /// Returns each word with the delimiters before it. A UUID is one word. The last word may be empty.
 fn words(mut name: &str) -> impl Iterator<Item = (&str, &str)> {
     std::iter::from_fn(move || {
@@ -182,15 +331,13 @@ fn words(mut name: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn is_uuid(text: &str) -> bool {
-    text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
-        && text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+    is_hexadecimal(text) && text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
 }
 
 /// Returns true for numbers, hashes and generated keys, but not for `v2`, `oauth2` or `base64`.
 fn is_id(word: &str) -> bool {
     let digits = word.bytes().filter(u8::is_ascii_digit).count();
-    let is_hexadecimal = word.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
-    digits == word.len() || digits >= 3 || (is_hexadecimal && word.len() >= 8)
+    digits == word.len() || digits >= 3 || (is_hexadecimal(word) && word.len() >= 8)
 }
 
 #[cfg(test)]
@@ -233,6 +380,52 @@ mod tests {
                     assert!(round < 250 || pattern == template, "{name} became {pattern}");
                 }
             }
+        }
+    }
+
+    fn token(number: usize, length: usize, signs: &str) -> String {
+        let alphabet: Vec<char> =
+            ('A'..='Z').chain('a'..='z').chain('0'..='9').chain(signs.chars()).collect();
+        (0..length).map(|at| alphabet[hash((number, at)) as usize % alphabet.len()]).collect()
+    }
+
+    #[test]
+    fn a_variable_part_may_contain_separators() {
+        type Name = fn(usize) -> String;
+        let names: [(Name, &str, usize); 7] = [
+            (|n| format!("GET /reset/{}", token(n, 22, "-_")), "GET /reset/<_>", 25),
+            (|n| format!("GET /u/{n}/{}/edit", token(n, 43, "-_")), "GET /u/<_>/<_>/edit", 15),
+            (|n| format!("open?key={}&a", token(n, 32, "+/")), "open?key=<_>&a", 25),
+            (|n| format!("session-{}", token(n, 32, "-_")), "session-<_>", 25),
+            (|n| format!("GET /{}.{}", token(n, 36, "-_"), token(!n, 80, "-_")), "GET /<_>", 15),
+            (|n| format!("SendMail-{:016x}-{n}", hash(n)), "SendMail-<_>-<_>", 3),
+            (|n| format!("GET /{}", vec![letters(n); 1 + n % 7].join("-")), "GET /<_>", 101),
+        ];
+        for (name, template, most) in names {
+            let mut patterns = Patterns::default();
+            let found: BTreeSet<String> =
+                (0..2_000).map(|n| patterns.learn("shop", &name(n), 0).to_owned()).collect();
+            assert!(found.contains(template) && found.len() <= most, "{template}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn names_in_camel_case_are_no_tokens() {
+        let mut patterns = Patterns::default();
+        for n in 0..50 {
+            patterns.learn("shop", &format!("GET /{}", token(n, 32, "-_")), 0);
+        }
+        for name in [
+            "GET /requestNewPassword",
+            "GET /password-reset-confirmation",
+            "S3.ListObjectsV2",
+            "EC2.DescribeIpv6Pools",
+            "aws.S3.GetObjectAcl",
+            "OAuth2TokenFilter.doFilter",
+            "shop.v1.CartService/GetCartByUserId",
+            "k8s.io.api.v1.GetPodByID",
+        ] {
+            assert_eq!(patterns.learn("shop", name, 0), name);
         }
     }
 
