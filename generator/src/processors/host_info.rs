@@ -37,7 +37,7 @@ impl HostInfo {
             names: LabelNames::new(
                 ["grafana_host_id", "host_source"].map(|name| common.name(name, &[])).to_vec(),
             ),
-            table: Table::new(metrics, 2),
+            table: Table::new(metrics, 2).without_label_limit(),
         }
     }
 }
@@ -57,7 +57,6 @@ impl Processor for HostInfo {
             let Some((attribute, source)) = host else { continue };
             let mut key = [resource.attributes[*attribute], batch.texts.number(source.as_bytes())];
             self.names.unify(&mut key);
-            self.names.limit(&mut key, &self.table, batch.texts, batch.budget);
             let labels = || self.names.labels(&key, batch.texts);
             self.table.touch(&key, batch.now_unix_milli, batch.budget, labels).set(0, 1.0);
         }

@@ -11,7 +11,6 @@ use crate::{
     labels::{Label, LabelNames, label_name},
     series::{
         histogram::Observation,
-        label_values::OVERFLOW_VALUE,
         table::{Counter, HistogramMetric, Kind, Metrics, Place, Table},
     },
     settings::{SpanMetricsParts, SpanMetricsSettings},
@@ -160,7 +159,7 @@ impl SpanMetrics {
                 wanted,
             ),
             table: Table::new(spans, names.len()),
-            target_info: Table::new(target_info, 1),
+            target_info: Table::new(target_info, 1).without_label_limit(),
             common: common.clone(),
             names: LabelNames::new(names),
             sources,
@@ -250,12 +249,9 @@ impl SpanMetrics {
     fn touch_target_info(&mut self, batch: &mut Batch<'_>) {
         let mut last = None;
         for &place in &batch.spans.resource {
-            let mut info = self.targets[place as usize].info;
+            let info = self.targets[place as usize].info;
             if last.replace(place) == Some(place) || info == EMPTY {
                 continue;
-            }
-            if batch.budget.label_values.has_limit() && !self.target_info.has(&[info]) {
-                info = with_limited_values(info, batch);
             }
             let texts = &*batch.texts;
             let labels = || -> Vec<Label> {
@@ -266,18 +262,6 @@ impl SpanMetrics {
             self.target_info.touch(&[info], now, batch.budget, labels).set(0, 1.0);
         }
     }
-}
-
-/// Applies `max_cardinality_per_label` to the labels in [`Target::info`].
-fn with_limited_values(info: u32, batch: &mut Batch<'_>) -> u32 {
-    let mut parts: Vec<&str> = batch.texts.text(info).split(BETWEEN).collect();
-    for pair in parts.chunks_exact_mut(2) {
-        if !batch.budget.label_values.admits(pair[0], pair[1]) {
-            pair[1] = OVERFLOW_VALUE;
-        }
-    }
-    let limited = parts.join(BETWEEN);
-    batch.texts.whole(&limited)
 }
 
 /// Returns the value of an attribute as a label: the resource's, else the span's.

@@ -129,6 +129,7 @@ pub struct Table {
     index: HashTable<u32>,
     hasher: FixedState,
     overflow: Option<Box<Entry>>,
+    counts_label_values: bool,
 }
 
 /// The place of an entry in its table, until the table is next collected.
@@ -223,7 +224,14 @@ impl Table {
             index: HashTable::new(),
             hasher: FixedState::default(),
             overflow: None,
+            counts_label_values: true,
         }
+    }
+
+    /// Returns a table whose labels do not count towards `max_cardinality_per_label`. An info metric
+    /// has one series per host or target, and is useless if these are merged.
+    pub fn without_label_limit(self) -> Self {
+        Self { counts_label_values: false, ..self }
     }
 
     /// Returns a table whose entries count as no entities, because another table has their labels.
@@ -307,7 +315,9 @@ impl Table {
             return Place::OVERFLOW;
         }
         let labels = labels();
-        budget.label_values.hold(&labels);
+        if self.counts_label_values {
+            budget.label_values.hold(&labels);
+        }
         let entry = Some(Entry::new(&self.metrics, labels));
         let at = match self.free.pop() {
             Some(at) => {
@@ -342,7 +352,9 @@ impl Table {
                 continue;
             }
             entry.end(metrics, visit);
-            budget.label_values.release(&entry.labels);
+            if self.counts_label_values {
+                budget.label_values.release(&entry.labels);
+            }
             self.entries[at] = None;
             self.free.push(at as u32);
             budget.give_back(self.cost);

@@ -14,12 +14,14 @@ fn limited(limiter_type: &str, overrides: serde_json::Value) -> Tenant {
     Tenant::new(settings, Arc::from([]), metrics, (NOW / 1_000_000) as i64).unwrap()
 }
 
-/// Returns the values of each label, and the sum of the calls.
+/// Returns the values of each label, apart for the info metrics, and the sum of the calls.
 fn summary(tenant: &mut Tenant) -> (BTreeMap<String, BTreeSet<String>>, f64) {
     let (mut values, mut calls) = (BTreeMap::<String, BTreeSet<String>>::new(), 0.0);
     tenant.show(&mut |series| {
+        let is_info = ["traces_target_info", "traces_host_info"].contains(&&**series.name);
         for (name, value) in series.labels {
-            values.entry(name.to_string()).or_default().insert(value.to_string());
+            let name = if is_info { format!("info {name}") } else { name.to_string() };
+            values.entry(name).or_default().insert(value.to_string());
         }
         if let (CALLS, Sample::Number(count)) = (&**series.name, series.value) {
             calls += count;
@@ -43,7 +45,7 @@ fn each_label_keeps_its_first_values_until_they_are_stale_and_no_span_is_lost() 
     );
     let labels = [
         &["service", "job", "server"][..],
-        &["host_id", "grafana_host_id"],
+        &["info host_id", "info grafana_host_id"],
         &["span_name"],
         &["url"],
     ];
@@ -52,8 +54,10 @@ fn each_label_keeps_its_first_values_until_they_are_stale_and_no_span_is_lost() 
         for id in 1..=200 {
             let values = [8, 30, 5, 1_000]
                 .map(|most: u32| format!("{round}-{}", random.random_range(0..most)));
-            for (known, value) in expected.iter_mut().zip(&values) {
-                let fits = known.len() < 5 || known.contains(value);
+            for ((known, value), most) in
+                expected.iter_mut().zip(&values).zip([5, usize::MAX, 5, 5])
+            {
+                let fits = known.len() < most || known.contains(value);
                 known.insert(if fits { value.clone() } else { OVERFLOW_VALUE.to_owned() });
             }
             let [service, host, name, url] = &values;
@@ -67,7 +71,7 @@ fn each_label_keeps_its_first_values_until_they_are_stale_and_no_span_is_lost() 
             }
         }
         let (values, calls) = summary(&mut tenant);
-        assert_eq!(calls, 200.0);
+        assert_eq!((calls, values["info job"].len()), (200.0, 8));
         for (names, expected) in labels.iter().zip(&expected) {
             names.iter().for_each(|name| assert_eq!(&values[*name], expected, "{name}"));
         }
