@@ -10,6 +10,7 @@
 //! | `validate` | rules between keys |
 //! | [`schema`] | the keys: which are read, which are accepted without effect |
 //! | `missing` | values of unread keys that ask for a function that Skein lacks |
+//! | [`incomplete`] | features that have only a part of their settings |
 //! | `older_keys` | keys that Tempo has renamed or removed |
 //! | [`yaml`] | the text of a file to values, as Tempo's parser reads it |
 //! | [`walk`] | refuses unknown keys and values of a wrong type |
@@ -33,6 +34,7 @@ pub mod access;
 pub mod cluster;
 pub mod envsubst;
 pub mod flags;
+pub mod incomplete;
 mod keep_rules;
 mod keyed;
 pub mod limits;

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// The name of the entry for tenants without their own.
-const ANY_TENANT: &str = "*";
+pub(super) const ANY_TENANT: &str = "*";
 
 /// The path of the file, and how to read it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

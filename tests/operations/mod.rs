@@ -5,6 +5,7 @@
 //! | `access` | each path, gRPC method and receiver refuses wrong keys, missing rights and foreign tenants |
 //! | `defence` | mistakes of operators, old logs, little memory and awkward clients delete nothing and stop nobody |
 //! | `diagnostics` | status pages, logs and errors name the setting that applies |
+//! | `environment` | proxy variables, permissions and incomplete settings work, or are named at startup |
 //! | `manual` | links and paths of the manual exist; its examples run; its lists of keys, commands and metrics are right |
 //! | `tempo_config` | every key and flag of Tempo is accepted, in every spelling that YAML and Go allow |
 //! | `tls` | each port speaks TLS by its own section, and reads new certificates |
@@ -12,6 +13,7 @@
 pub mod access;
 pub mod defence;
 pub mod diagnostics;
+pub mod environment;
 pub mod manual;
 pub mod tempo_config;
 pub mod tls;

@@ -24,7 +24,8 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_compact::verify::{Depth, Item, Verifier};
+use skein_catalog::meta::tenant_path;
+use skein_compact::verify::{Depth, Item, ObjectKind, Verdict, Verifier};
 use skein_config::flags;
 use skein_spans::BlockId;
 use skein_store::{Backend, DurableLocal};
@@ -129,7 +130,16 @@ async fn verify_store(
         state.retain(|item| item.tenant().is_some_and(|tenant| chosen.contains(&tenant)));
     }
     for (number, tenant) in tenants.iter().enumerate() {
-        let items = verifier.items_of(tenant).await?;
+        let items = match verifier.items_of(tenant).await {
+            Ok(items) => items,
+            // The other tenants are still verified.
+            Err(error) => {
+                let mut verdict = Verdict::default();
+                verdict.add(&tenant_path(tenant), ObjectKind::IndexedBlocks, Err(error));
+                report.add(verdict)?;
+                continue;
+            }
+        };
         let has_state = || state.iter().any(|item| item.tenant().as_ref() == Some(tenant));
         if items.is_empty() && !chosen.is_empty() && !has_state() {
             return Err(no_tenant(tenant));

@@ -23,6 +23,7 @@
 //! | [`conditional`] | writes these with a condition |
 //! | `recent` | the blocks that an ingester names to queries |
 //! | [`poll`] | reads the store and updates the catalog |
+//! | [`tenants`] | which top-level directories are tenants |
 //! | `removal` | marks and deletes blocks |
 //! | `listing` | lists the folders of a tenant, several pages at the same time |
 //! | [`index`] | the object with all metas of a tenant that earlier versions wrote |
@@ -56,6 +57,7 @@ pub mod replicas;
 pub mod restore_lock;
 pub mod segment;
 pub mod tempo;
+pub mod tenants;
 pub mod tombstones;
 pub mod vacated;
 mod view;

@@ -175,18 +175,14 @@ impl Poller {
         Self { lacks_scheduler, ..self }
     }
 
-    /// Returns the folders of the store that have the name of a tenant, sorted. Cost: one request
+    /// Returns the tenants that have a folder in the store, sorted. Cost: one request
     /// per thousand. Errors: those of the store.
     pub async fn list_tenants(&self) -> Result<Vec<TenantId>> {
         let listed = self.store.list_with_delimiter(None).await.map_err(|e| {
             self.catalog.metrics.add_poll_error(None);
             Error::from(e).context("listing tenants")
         })?;
-        let folders = listed.common_prefixes.iter();
-        let mut tenants: Vec<TenantId> =
-            folders.filter_map(|path| TenantId::parse(path.filename()?).ok()).collect();
-        tenants.sort();
-        Ok(tenants)
+        crate::tenants::tenants_among(&*self.store, &listed.common_prefixes).await
     }
 
     /// Updates the view of a tenant, the quick way if possible. Errors: those of the store; then

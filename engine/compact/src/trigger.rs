@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use object_store::ObjectStore;
 use skein_base::{
     clock::{Stopwatch, format_duration},
@@ -14,6 +14,7 @@ use skein_catalog::{
     Catalog,
     markers::{list_markers, write_trigger},
     poll::Poller,
+    tenants::is_foreign,
 };
 use skein_spans::BlockId;
 use tokio::time::timeout;
@@ -51,6 +52,7 @@ impl IndexingTrigger {
     /// the process does not serve; `Data` if a block is corrupt; `Unavailable` if a block stays
     /// unindexed for another reason.
     pub async fn run_indexing(&self, tenant: Option<TenantId>) -> Result<()> {
+        let is_for_all = tenant.is_none();
         let tenants = match tenant {
             Some(tenant) if !self.catalog.serves(&tenant) => {
                 return Err(Error::invalid(format!(
@@ -61,8 +63,20 @@ impl IndexingTrigger {
             None => self.poller.list_tenants().await?,
         };
         let served = tenants.iter().filter(|tenant| self.catalog.serves(tenant));
-        let indexing: Vec<_> = served.map(|tenant| self.index_tenant(tenant).boxed()).collect();
-        stream::iter(indexing).buffer_unordered(TENANTS_AT_ONCE).try_collect().await
+        let indexing: Vec<_> =
+            served.map(|tenant| self.index_unless_foreign(tenant, is_for_all).boxed()).collect();
+        // The failure of one tenant must not cancel the others.
+        let results: Vec<Result<()>> =
+            stream::iter(indexing).buffer_unordered(TENANTS_AT_ONCE).collect().await;
+        results.into_iter().collect()
+    }
+
+    async fn index_unless_foreign(&self, tenant: &TenantId, may_skip: bool) -> Result<()> {
+        let result = self.index_tenant(tenant).await;
+        if result.is_err() && may_skip && is_foreign(&*self.store, tenant).await {
+            return Ok(());
+        }
+        result
     }
 
     async fn index_tenant(&self, tenant: &TenantId) -> Result<()> {

@@ -287,6 +287,7 @@ fn instance_role(
     let options = options.clone().with_connect_timeout(INSTANCE_CONNECT_TIMEOUT);
     let store = builder
         .with_client_options(options)
+        .with_http_connector(super::proxy::ProxyConnector)
         .with_retry(super::retries::Retries::BRIEF.config())
         .build();
     store.map(|store| store.credentials().clone()).map_err(|e| {

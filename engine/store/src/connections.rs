@@ -8,9 +8,11 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use futures::future::select_ok;
 use object_store::{
     ClientOptions,
-    client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, ReqwestConnector},
+    client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse},
 };
 use parking_lot::Mutex;
+
+use crate::proxy::ProxyConnector;
 
 #[derive(Debug)]
 pub(super) struct Connections {
@@ -21,10 +23,7 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn open(options: &ClientOptions) -> object_store::Result<Self> {
-        Ok(Self {
-            options: Some(options.clone()),
-            ..Self::fixed(ReqwestConnector::default().connect(options)?)
-        })
+        Ok(Self { options: Some(options.clone()), ..Self::fixed(ProxyConnector.connect(options)?) })
     }
 
     pub(super) fn fixed(pool: HttpClient) -> Self {
@@ -57,7 +56,7 @@ impl Connections {
         let mut pool = self.pool.lock();
         if Arc::ptr_eq(&pool, stalled) {
             tracing::debug!("an object store request has stalled; opening new connections");
-            *pool = Arc::new(ReqwestConnector::default().connect(self.options.as_ref()?).ok()?);
+            *pool = Arc::new(ProxyConnector.connect(self.options.as_ref()?).ok()?);
         }
         Some(pool.clone())
     }

@@ -24,7 +24,7 @@ use skein_base::{
     error,
 };
 
-use crate::local_listing::Walk;
+use crate::{local_listing::Walk, permissions::explained};
 
 /// An unfinished file of this age may be removed. No upload takes this long, so its process has
 /// died.
@@ -49,7 +49,7 @@ impl DurableLocal {
         let path = path.as_ref();
         let failed = |e: io::Error| {
             error::Error::unavailable(format!("opening the block directory '{}'", path.display()))
-                .with_source(e)
+                .with_source(explained(path, e))
         };
         fs::create_dir_all(path).map_err(failed)?;
         let root = path.canonicalize().map_err(failed)?;
@@ -201,7 +201,7 @@ fn create_beside(path: &FilePath) -> io::Result<(File, PathBuf)> {
 
 /// Writes and syncs `payload` beside `path`, then renames it into place.
 fn write_synced(path: &FilePath, root: &FilePath, payload: &PutPayload) -> io::Result<()> {
-    let (mut file, beside) = create_beside(path)?;
+    let (mut file, beside) = create_beside(path).map_err(|error| explained(path, error))?;
     let written =
         payload.iter().try_for_each(|bytes| file.write_all(bytes)).and_then(|()| file.sync_all());
     drop(file);

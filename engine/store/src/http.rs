@@ -5,12 +5,12 @@ use std::{collections::HashMap, time::Duration};
 
 use object_store::{
     ClientOptions,
-    client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector},
+    client::{HttpClient, HttpConnector, HttpRequest},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skein_base::error::{Error, ErrorKind, Result};
 
-use super::retries::Retries;
+use super::{proxy::ProxyConnector, retries::Retries};
 
 /// How often a request is tried if the server does not answer or reports an error of its own.
 const TRIES: u32 = 3;
@@ -38,7 +38,7 @@ impl Http {
     /// `Invalid` for options that cannot work.
     pub(super) fn new(options: &ClientOptions) -> Result<Self> {
         let options = options.clone().with_allow_http(true).with_timeout(TIMEOUT);
-        ReqwestConnector::default()
+        ProxyConnector
             .connect(&options)
             .map(Self)
             .map_err(|e| Error::invalid("creating an HTTP client").with_source(e))

@@ -11,6 +11,8 @@
 //! | `aws_credentials`, `external_account` | credentials that `object_store` does not find itself |
 //! | `renewal`, `http`, [`environment`] | renewing credentials, small requests, environment variables |
 //! | `requests` | a second request if a read hangs, and a budget for retries |
+//! | [`proxy`] | which requests go through the proxies of the environment |
+//! | [`permissions`] | why a local directory refuses writes |
 //! | `retries` | how often a failed request is repeated |
 //! | `s3_deletes` | deleting in stores that lack `DeleteObjects` |
 //! | `upload`, `metered`, `durable`, `cache` | the stores that wrap others |
@@ -35,6 +37,8 @@ mod http;
 pub mod local_listing;
 mod metered;
 mod page_cache;
+pub mod permissions;
+pub mod proxy;
 mod renewal;
 mod requests;
 mod retries;

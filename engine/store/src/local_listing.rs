@@ -35,6 +35,12 @@ pub fn is_unreadable_file(error: &Error) -> bool {
     source.source().and_then(|it| it.downcast_ref::<io::Error>()).is_some_and(is_damage)
 }
 
+/// Returns true if `error` is the refusal to list a local directory, for lack of permissions.
+pub fn is_forbidden_directory(error: &Error) -> bool {
+    let Error::Generic { store: "local directory", source } = error else { return false };
+    source.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == ErrorKind::PermissionDenied)
+}
+
 /// Tells the fault of one entry from that of the process or the mount, such as too many open files.
 fn is_damage(error: &io::Error) -> bool {
     match error.raw_os_error() {

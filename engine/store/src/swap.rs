@@ -207,7 +207,9 @@ pub async fn check(store: &dyn ObjectStore, folder: &Path) -> Result<()> {
         if matches!(error, StoreError::NotImplemented { .. } | StoreError::NotSupported { .. }) {
             Error::invalid(message).with_source(error)
         } else {
-            Error::from(error).context("trying conditional writes")
+            Error::from(error).context(format!(
+                "failed to write to {folder}/; check that the credentials or the bucket policy allow writes"
+            ))
         }
     })?;
     let reason = match flaw {

@@ -8,12 +8,13 @@ use std::{
 
 use parking_lot::Mutex;
 use reqwest::{
-    Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, RequestBuilder, Url,
+    Certificate, Client, ClientBuilder, Identity, Proxy, RequestBuilder, Url,
     dns::{Addrs, Name, Resolve, Resolving},
     header::HOST,
     redirect,
 };
 use skein_base::error::{Error, Result};
+use skein_store::proxy::{NoProxy, Proxies};
 
 use super::settings::{TlsSettings, set_keys};
 
@@ -129,6 +130,16 @@ impl Connection {
         Ok(Some(renamed))
     }
 
+    /// Returns the address of the proxy for `url`, or None if it is reached directly.
+    fn proxy_of(&self, url: &Url) -> Option<&str> {
+        if !self.proxy_url.is_empty() {
+            return (!NoProxy::parse(&self.no_proxy).contains(url))
+                .then_some(self.proxy_url.as_str());
+        }
+        let proxies = self.proxy_from_environment.then(Proxies::of_process)?;
+        Some(proxies.of_url(url)?.url().as_str())
+    }
+
     fn pems(&self) -> Result<Pems> {
         let read = |own: &str, file: &str| match file {
             "" => Ok(own.as_bytes().to_vec()),
@@ -153,13 +164,10 @@ impl Connection {
         if !self.follow_redirects {
             client = client.redirect(redirect::Policy::none());
         }
-        if !self.proxy_from_environment {
-            client = client.no_proxy();
-        }
-        if !self.proxy_url.is_empty() {
-            let proxy = Proxy::all(&self.proxy_url).map_err(wrong("proxy_url"))?;
-            client = client.proxy(proxy.no_proxy(NoProxy::from_string(&self.no_proxy)));
-        }
+        client = match self.proxy_of(url) {
+            Some(proxy) => client.proxy(Proxy::all(proxy).map_err(wrong("proxy_url"))?),
+            None => client.no_proxy(),
+        };
         if let Some(renamed) = renamed {
             let host = |url: &Url| url.host_str().unwrap_or_default().replace(['[', ']'], "");
             let alias = Alias { name: host(renamed), host: host(url) };

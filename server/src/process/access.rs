@@ -13,6 +13,7 @@ use skein_net::access::{
     provider::{Exchange, Provider},
     tokens::Tokens,
 };
+use skein_store::proxy::Proxies;
 
 use super::{ProcessContext, Task};
 
@@ -183,8 +184,8 @@ fn provider(login: &LoginSection) -> Option<Provider> {
         let url = token_url.clone();
         Box::pin(async move {
             let form_type = "application/x-www-form-urlencoded";
-            ask("requesting a token", |client| {
-                client.post(url).header("Content-Type", form_type).body(form)
+            ask("requesting a token", &url, |client| {
+                client.post(&url).header("Content-Type", form_type).body(form)
             })
             .await
         })
@@ -244,7 +245,7 @@ pub async fn spawn(shared: &Arc<ProcessContext>) -> Task {
 
 /// Reads the keys once. Logs a problem only if it is a new one.
 async fn refresh(tokens: &Tokens, url: &str, complaint: &mut Option<String>) {
-    let read = match ask("fetching signing keys", |client| client.get(url)).await {
+    let read = match ask("fetching signing keys", url, |client| client.get(url)).await {
         Ok(jwks) => tokens.set_keys(&jwks),
         Err(error) => Err(error),
     };
@@ -272,11 +273,18 @@ async fn refresh(tokens: &Tokens, url: &str, complaint: &mut Option<String>) {
 /// success; `Invalid` if it is too large.
 async fn ask(
     what: &'static str,
+    url: &str,
     request: impl FnOnce(&reqwest::Client) -> reqwest::RequestBuilder,
 ) -> Result<Vec<u8>> {
-    let failed = |error: reqwest::Error| Error::unavailable(what).with_source(error);
+    let proxy = url.parse().ok().and_then(|url| Proxies::of_process().of_url(&url));
+    let what = proxy.map_or_else(|| what.to_owned(), |proxy| format!("{what} ({proxy})"));
+    let failed = |error: reqwest::Error| Error::unavailable(what.as_str()).with_source(error);
     // A redirect could lead to an address without TLS.
     let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+    let client = match proxy {
+        Some(proxy) => client.proxy(reqwest::Proxy::all(proxy.url().as_str()).map_err(failed)?),
+        None => client.no_proxy(),
+    };
     let client = client.timeout(FETCH_TIMEOUT).build().map_err(failed)?;
     let mut answer = request(&client).send().await.map_err(failed)?;
     let status = answer.status();

@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use object_store::path::Path;
 use skein_base::{
     clock::Stopwatch,
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
 use skein_config::cluster::Roles;
@@ -67,6 +67,7 @@ use super::{
     storage::Storage,
     tasks::{Task, stopping_if_it_fails},
     user_overrides,
+    write_checks::is_writer,
 };
 use crate::{
     process::control::{Process, StopAsked, StopHandle},
@@ -98,7 +99,12 @@ pub(super) async fn open(
     let (port_tls, client_tls) = settings.cluster_tls().map_err(Error::invalid)?;
     let port = ClusterPort::bind(shared, port_tls).await?;
     let storage = storage::open(shared).await?;
-    swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
+    match swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await {
+        Err(error) if error.kind() == ErrorKind::StoreDenied && !is_writer(settings) => {
+            tracing::info!(%error, "the object store is read-only for this process");
+        }
+        checked => checked?,
+    }
     let filter = if roles.ingester { Some(storage.erasure_filter(shared).await) } else { None };
     let speedup = settings.cluster.timer_speedup;
     let joined =

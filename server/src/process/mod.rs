@@ -17,6 +17,7 @@
 //! | `local_files` | the files on this machine that may have copies of deleted traces |
 //! | `tempo_log` | a warning about spans that a Tempo has left in its log |
 //! | `wal_checks` | looks for unflushed spans that no replay brings back |
+//! | `write_checks` | whether the directories and the bucket accept writes |
 //! | `misplaced` | a warning about blocks that lie one folder away from where the settings look |
 //! | [`tasks`] | background tasks, and those that every process runs |
 //! | `neighbours` | which ingesters of a cluster have died, and who takes over their logs |
@@ -56,6 +57,7 @@ pub mod tasks;
 pub mod tempo_log;
 pub mod user_overrides;
 pub(crate) mod wal_checks;
+mod write_checks;
 
 use std::{
     net::SocketAddr,
@@ -199,6 +201,10 @@ async fn serve(
     MemoryBudgets::of(&settings).announce(&settings, &registry)?;
     let overrides =
         Arc::new(Overrides::open(settings.overrides.defaults.clone(), tenant_file, &registry)?);
+    for warning in skein_config::incomplete::warnings(&settings, &overrides.tenants()) {
+        tracing::warn!("configuration: {warning}");
+    }
+    write_checks::check_directories(&settings)?;
     let access = access::open(&settings, &registry)?;
     let shared = Arc::new(ProcessContext {
         query_memory: OnceLock::new(),

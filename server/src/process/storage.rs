@@ -24,6 +24,7 @@ use super::{
     local_files::LocalFiles,
     memory::MemoryBudgets,
     misplaced::{has_blocks, warn_of_misplaced_blocks},
+    write_checks::{BucketCheck, check_local_store},
 };
 
 /// The most folders that are searched for the blocks of other tenants.
@@ -44,7 +45,7 @@ pub struct Storage {
 }
 
 /// Opens the store and lists its tenants. Their blocks are read when they are needed. Errors:
-/// `Unavailable` if the store does not answer.
+/// `Unavailable` if the store does not answer; `Invalid` if its directory refuses writes.
 pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     let settings = &shared.settings.storage.trace.store;
     let store =
@@ -73,7 +74,18 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     let folder = std::path::absolute(&settings.local.path).ok();
     let folder = folder.filter(|_| settings.backend == Backend::Local);
     let files = LocalFiles::new(cached, folder.clone());
-    let (tenants, ()) = try_join(poller.list_tenants(), files.catch_up()).await?;
+    let bucket_check = BucketCheck::start(&shared.settings, store.clone());
+    let listed = try_join(poller.list_tenants(), files.catch_up()).await;
+    if let Some(folder) = &folder {
+        // This comes first, since it also explains why the directory could not be listed.
+        let tenants = listed.iter().flat_map(|(tenants, ())| tenants);
+        let served = Vec::from_iter(tenants.filter(|tenant| catalog.serves(tenant)));
+        check_local_store(&shared.settings, folder, &served)?;
+    }
+    let (tenants, ()) = listed?;
+    if let Some(check) = bucket_check {
+        check.report(&shared.settings).await;
+    }
     tracing::info!(
         folder = folder.as_ref().map(|folder| tracing::field::display(folder.display())),
         tenants = tenants.len(),

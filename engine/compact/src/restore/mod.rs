@@ -313,8 +313,9 @@ impl Restore {
 pub async fn tenants_in(store: &dyn ObjectStore) -> Result<BTreeSet<TenantId>> {
     let failed = |e| Error::from(e).context("listing tenants");
     let mut tenants = BTreeSet::new();
-    for prefix in store.list_with_delimiter(None).await.map_err(failed)?.common_prefixes {
-        let Some(Ok(tenant)) = prefix.filename().map(TenantId::parse) else { continue };
+    let directories = store.list_with_delimiter(None).await.map_err(failed)?.common_prefixes;
+    for tenant in skein_catalog::tenants::tenants_among(store, &directories).await? {
+        let prefix = skein_catalog::meta::tenant_path(&tenant);
         // A directory above the store has subdirectories with valid names too.
         let inner = store.list_with_delimiter(Some(&prefix)).await.map_err(failed)?.common_prefixes;
         if inner.iter().filter_map(|it| it.filename()).any(|name| BlockId::parse(name).is_ok()) {

@@ -16,7 +16,7 @@ use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::manifest::CATALOG_FOLDER;
+use skein_catalog::{manifest::CATALOG_FOLDER, tenants::is_forbidden};
 use skein_store::{checksum, swap};
 
 use super::Shared;
@@ -169,8 +169,14 @@ impl Scrubber<'_> {
                 // One tenant that cannot be listed must not keep the others from being scrubbed.
                 match self.verifier.items_of(tenant).await {
                     Ok(items) => self.verify_all(tenant.as_str(), items).await,
-                    Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-                    Err(error) => tracing::warn!(%tenant, %error, "the scrubber skips a tenant"),
+                    Err(error) => {
+                        if error.kind() == ErrorKind::Unavailable
+                            && !is_forbidden(&*self.shared.parts.store, tenant).await
+                        {
+                            return Err(error);
+                        }
+                        tracing::warn!(%tenant, %error, "the scrubber skips a tenant");
+                    }
                 }
             }
         }

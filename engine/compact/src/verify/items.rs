@@ -13,6 +13,7 @@ use skein_catalog::{
     manifest::CATALOG_FOLDER,
     meta::{block_path, tenant_path},
     segment::{segment_path, segments_path},
+    tenants::tenants_among,
 };
 use skein_spans::BlockId;
 
@@ -92,9 +93,9 @@ impl Verifier {
     /// Returns the tenants, and the items that are neither blocks nor index segments. Both ascend.
     /// Cost: some ten listings. Errors: those of the store.
     pub async fn tenants_and_state(&self) -> Result<(Vec<TenantId>, Vec<Item>)> {
-        let (mut tenants, mut paths) = (BTreeSet::new(), Vec::new());
-        for top in self.children(None).await?.0 {
-            tenants.extend(TenantId::parse(top.as_ref()).ok());
+        let (directories, mut paths) = (self.children(None).await?.0, Vec::new());
+        let mut tenants = BTreeSet::from_iter(tenants_among(&*self.store, &directories).await?);
+        for top in directories {
             if top.as_ref() == OVERRIDES {
                 let all = self.objects_below(&top).await?.into_iter();
                 paths.extend(all.filter(|path| path.filename() == Some("overrides.json")));

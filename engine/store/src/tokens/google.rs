@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, Result};
 
 use super::{Grant, Provider, TokenSource};
-use crate::{Secret, environment::Environment, external_account, gcs};
+use crate::{Secret, environment::Environment, external_account, gcs, proxy::ProxyConnector};
 
 /// The section `google_iam` of a target of remote write, with the keys of Prometheus.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -37,6 +37,7 @@ impl GoogleIamSettings {
         let store = GoogleCloudStorageBuilder::new()
             .with_bucket_name("unused")
             .with_application_credentials(path.to_string_lossy())
+            .with_http_connector(ProxyConnector)
             .build();
         let doing = format!("reading the Google credentials in {}", path.display());
         let store = store.map_err(|error| Error::invalid(doing).with_source(error))?;
