@@ -68,7 +68,7 @@ use std::time::Duration;
 pub use merger::BlockMerger;
 pub use metrics::CompactionMetrics;
 pub use processes::{NoProcesses, Processes};
-pub use queue::{JobQueue, Progress};
+pub use queue::{Assignment, JobQueue, JobRequest, Progress};
 pub use scheduler::{CycleReport, Scheduler, SchedulerParts};
 use serde::{Deserialize, Serialize};
 use skein_base::{
@@ -142,8 +142,7 @@ pub struct CompactionSettings {
     pub scrub_bytes_per_second: u64,
     /// The most store requests that the scrubber sends per second, on average.
     pub scrub_requests_per_second: u64,
-    /// The memory for the merges of a process, which runs one at a time. This is not a key: it is a
-    /// share of the process's memory.
+    /// The memory for all jobs of a process. This is not a key: it is a share of the process's memory.
     #[serde(skip)]
     pub memory_bytes: u64,
     /// The rules that keep traces beyond `block_retention`. This is a key of a tenant's overrides.

@@ -1,7 +1,7 @@
 //! Estimates the memory of a merge. The size of a block's file says little about it, because long
 //! texts can compress a thousand times.
 
-use skein_catalog::BlockMeta;
+use skein_catalog::{BlockMeta, manifest::Totals};
 
 /// The memory per span besides its values: its place in the order of the merged block.
 const SPAN_BYTES: u64 = 100;
@@ -24,6 +24,13 @@ pub(super) fn of_unpacked(block: &BlockMeta, unpacked_bytes: u64) -> u64 {
         .saturating_add(row_group_bytes.saturating_mul(3))
         .saturating_add(block.data_bytes.saturating_mul(3))
         .saturating_add(block.total_spans.saturating_mul(SPAN_BYTES))
+}
+
+/// Returns the memory that indexed blocks add to a merge, if a span has at least `span_bytes` without
+/// compression.
+pub(super) fn of_indexed(totals: &Totals, span_bytes: u64) -> u64 {
+    let span_bytes = span_bytes.max(USUAL_SPAN_BYTES).saturating_add(SPAN_BYTES);
+    totals.spans.saturating_mul(span_bytes).saturating_add(totals.bytes.saturating_mul(3))
 }
 
 /// Returns the memory that large values add to a merge. Their spans are few, and so share a row group.

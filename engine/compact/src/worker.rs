@@ -1,17 +1,24 @@
-//! A worker: asks the scheduler for jobs and runs them, one at a time.
+//! A worker: asks the scheduler for jobs, and runs as many at a time as fit its memory budget.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, panic::resume_unwind, pin::pin, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use skein_base::clock::Stopwatch;
 use skein_catalog::segment::IndexSegments;
-use tokio::sync::watch;
+use skein_spans::BlockId;
+use tokio::{
+    sync::{Semaphore, watch},
+    task::{JoinError, JoinSet},
+};
 
 use crate::{
-    JobQueue, Progress,
+    Assignment, JobQueue, JobRequest, Progress,
     cluster::WorkerMetrics,
     jobs::{Job, JobRunner},
 };
 
+/// The most jobs at a time. A small job mostly waits for the store, so this does not follow the cores.
+const JOBS_AT_ONCE: usize = 16;
 /// The time between two requests if the scheduler cannot be reached. It doubles each time, up to
 /// [`PAUSE_MAX`].
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
@@ -28,11 +35,13 @@ pub struct Worker {
     runner: JobRunner,
     segments: Arc<IndexSegments>,
     metrics: WorkerMetrics,
+    memory_bytes: u64,
+    running: Mutex<BTreeSet<BlockId>>,
 }
 
 impl Worker {
     /// Makes a worker that does not run yet. Its name must be unique among the living workers. If
-    /// it has the same name after a restart, its unfinished job is given up at once. `segments` is
+    /// it has the same name after a restart, its unfinished jobs are given up at once. `segments` is
     /// the reader that `runner` uses.
     pub fn new(
         name: impl Into<String>,
@@ -41,33 +50,81 @@ impl Worker {
         segments: Arc<IndexSegments>,
         metrics: WorkerMetrics,
     ) -> Self {
-        Self { name: name.into(), queue, runner, segments, metrics }
+        let (name, running) = (name.into(), Mutex::default());
+        Self { name, queue, runner, segments, metrics, memory_bytes: u64::MAX, running }
     }
 
-    /// Runs jobs until `stop` is true or its sender is gone. A job that is still running is then
-    /// dropped, and the scheduler plans its work again.
+    /// Limits the memory of all jobs together. `runner` must have the same limit for a single job.
+    pub fn within(self, memory_bytes: u64) -> Self {
+        Self { memory_bytes, ..self }
+    }
+
+    /// Runs jobs until `stop` is true or its sender is gone. The jobs that are still running are then
+    /// dropped, and the scheduler plans their work again.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let mut tasks = JoinSet::new();
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => {}
-            () = self.ask_and_work() => {}
+            () = Arc::new(self).ask_and_work(&mut tasks) => {}
+        }
+        tasks.shutdown().await;
+    }
+
+    /// Returns the permits for `bytes`, at most the whole budget. A permit stands for one KiB.
+    fn permits(&self, bytes: u64) -> u32 {
+        u32::try_from(bytes.min(self.memory_bytes) >> 10).unwrap_or(u32::MAX).max(1)
+    }
+
+    async fn ask_and_work(self: Arc<Self>, tasks: &mut JoinSet<()>) {
+        let memory = Arc::new(Semaphore::new(self.permits(u64::MAX) as usize));
+        loop {
+            // A scheduler of 0.5.0 would give up the running job. It sends no estimate, so its job
+            // takes all memory, and this waits for the end.
+            drop(memory.acquire().await);
+            let mut asking = pin!(self.ask());
+            let Assignment { job, memory_bytes } = loop {
+                let has_room = tasks.len() < JOBS_AT_ONCE;
+                tokio::select! {
+                    biased;
+                    Some(ended) = tasks.join_next() => {
+                        if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+                            resume_unwind(panic);
+                        }
+                    }
+                    assignment = &mut asking, if has_room => break assignment,
+                }
+            };
+            self.metrics.add_job();
+            // The scheduler keeps to the budget, but a new one does not know the jobs of the last.
+            let reserved = tokio::select! {
+                biased;
+                reserved = memory.clone().acquire_many_owned(self.permits(memory_bytes)) => reserved,
+                () = self.report_until_given_up(&job) => continue,
+            };
+            self.running.lock().insert(job.id);
+            let worker = self.clone();
+            tasks.spawn(async move {
+                worker.work(&job).await;
+                worker.running.lock().remove(&job.id);
+                drop(reserved);
+            });
         }
     }
 
-    async fn ask_and_work(&self) {
+    /// Asks until there is a job.
+    async fn ask(&self) -> Assignment {
         let mut wait = PAUSE_FIRST;
         loop {
-            let asked = Stopwatch::start();
-            match self.queue.next(&self.name).await {
-                Ok(job) => {
+            let (asked, running) =
+                (Stopwatch::start(), Vec::from_iter(self.running.lock().clone()));
+            let (worker, memory_bytes) = (self.name.clone(), self.memory_bytes);
+            match self.queue.next(&JobRequest { worker, memory_bytes, running }).await {
+                Ok(Some(assignment)) => return assignment,
+                // A queue waits before it answers this. If one does not, do not flood it.
+                Ok(None) => {
                     wait = PAUSE_FIRST;
-                    match job {
-                        Some(job) => self.work(&job).await,
-                        // A queue waits before it answers this. If one does not, do not flood it.
-                        None => {
-                            tokio::time::sleep(PAUSE_FIRST.saturating_sub(asked.elapsed())).await
-                        }
-                    }
+                    tokio::time::sleep(PAUSE_FIRST.saturating_sub(asked.elapsed())).await;
                 }
                 Err(error) => {
                     self.metrics.add_failed_request(&error);
@@ -80,7 +137,6 @@ impl Worker {
     }
 
     async fn work(&self, job: &Job) {
-        self.metrics.add_job();
         tokio::select! {
             biased;
             progress = run_job(&self.runner, &self.segments, job) => self.report(job, progress).await,

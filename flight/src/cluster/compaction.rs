@@ -1,5 +1,6 @@
 //! Hands out jobs over gRPC. The messages are those of Tempo's backend scheduler and its workers,
-//! with a field for the job itself.
+//! with a field for the job itself. The budget and the running jobs of a worker are in the metadata
+//! of its request.
 //!
 //! [`server`] hands out jobs to workers in other processes. These workers use [`SchedulerClient`]
 //! as their queue. Any number of processes may run a scheduler. All but one stand by and refuse
@@ -8,8 +9,9 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, ErrorKind, Result};
-use skein_compact::{JobQueue, Progress, jobs::Job};
+use skein_compact::{Assignment, JobQueue, JobRequest, Progress, jobs::Job};
 use skein_proto::tempo::{
     JobDetail, JobStatus, JobType, NextJobRequest, NextJobResponse, UpdateJobStatusRequest,
     UpdateJobStatusResponse,
@@ -28,6 +30,18 @@ use tonic::{Code, Request, Response, Status};
 /// The longest time that a worker waits for one scheduler. A scheduler without a job waits 20
 /// seconds for one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The keys of a request's metadata. A worker of 0.5.0 sends neither, and asks only when it is idle.
+const MEMORY_KEY: &str = "skein-memory-bytes";
+const RUNNING_KEY: &str = "skein-running-job";
+
+/// The text of a job. Version 0.5.0 neither writes nor reads the estimate.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EstimatedJob {
+    #[serde(flatten)]
+    job: Job,
+    memory_bytes: Option<u64>,
+}
 
 /// Returns the service that hands out the jobs of `queue`, see
 /// [`Scheduler::queue`](skein_compact::Scheduler::queue).
@@ -46,9 +60,10 @@ impl BackendScheduler for SchedulerService {
         &self,
         request: Request<NextJobRequest>,
     ) -> Result<Response<NextJobResponse>, Status> {
-        let job = self.queue.next(&request.into_inner().worker_id).await;
+        let request = from_request(request).map_err(|error| to_status(&error))?;
+        let job = self.queue.next(&request).await;
         match job.map_err(|error| to_status(&error))? {
-            Some(job) => to_response(&job).map(Response::new).map_err(|error| to_status(&error)),
+            Some(job) => to_response(job).map(Response::new).map_err(|error| to_status(&error)),
             None => Err(to_status(&Error::not_found("no job is available"))),
         }
     }
@@ -66,22 +81,44 @@ impl BackendScheduler for SchedulerService {
     }
 }
 
-fn to_response(job: &Job) -> Result<NextJobResponse> {
-    let text = serde_json::to_string(job);
+fn to_request(request: &JobRequest) -> Request<NextJobRequest> {
+    let mut sent = Request::new(NextJobRequest { worker_id: request.worker.clone() });
+    sent.metadata_mut().insert(MEMORY_KEY, request.memory_bytes.into());
+    for id in request.running.iter().filter_map(|id| id.to_string().parse().ok()) {
+        sent.metadata_mut().append(RUNNING_KEY, id);
+    }
+    sent
+}
+
+/// Reads the request of a worker. Errors: `Invalid`.
+fn from_request(request: Request<NextJobRequest>) -> Result<JobRequest> {
+    let metadata = request.metadata();
+    let ids = metadata.get_all(RUNNING_KEY);
+    let running = ids.iter().map(|id| BlockId::parse(id.to_str().unwrap_or_default()));
+    let running = running.collect::<Result<_>>()?;
+    let memory_bytes =
+        metadata.get(MEMORY_KEY).and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
+    Ok(JobRequest { worker: request.into_inner().worker_id, memory_bytes, running })
+}
+
+fn to_response(Assignment { job, memory_bytes }: Assignment) -> Result<NextJobResponse> {
+    let (job_id, tenant) = (job.id.to_string(), job.tenant.to_string());
+    let text = serde_json::to_string(&EstimatedJob { job, memory_bytes: Some(memory_bytes) });
     let text = text.map_err(|e| Error::internal("encoding a job").with_source(e))?;
-    let tenant = job.tenant.to_string();
     Ok(NextJobResponse {
-        job_id: job.id.to_string(),
+        job_id,
         r#type: JobType::Compaction.into(),
         detail: Some(JobDetail { tenant, job: text, ..JobDetail::default() }),
     })
 }
 
 /// Reads an answer. Errors: `Data` if it is no job, such as the merge of an earlier version.
-fn from_response(response: NextJobResponse) -> Result<Job> {
-    serde_json::from_str(&response.detail.unwrap_or_default().job).map_err(|e| {
+fn from_response(response: NextJobResponse) -> Result<Assignment> {
+    let decoded = serde_json::from_str(&response.detail.unwrap_or_default().job);
+    let EstimatedJob { job, memory_bytes } = decoded.map_err(|e| {
         Error::data("failed to decode the job in the scheduler's response").with_source(e)
-    })
+    })?;
+    Ok(Assignment { job, memory_bytes: memory_bytes.unwrap_or(u64::MAX) })
 }
 
 fn to_update(job: BlockId, progress: Progress) -> UpdateJobStatusRequest {
@@ -171,10 +208,9 @@ fn scheduler_error(status: &Status) -> Error {
 
 #[async_trait]
 impl JobQueue for SchedulerClient {
-    async fn next(&self, worker: &str) -> Result<Option<Job>> {
-        let request = NextJobRequest { worker_id: worker.to_owned() };
+    async fn next(&self, request: &JobRequest) -> Result<Option<Assignment>> {
         let ask = |mut client: BackendSchedulerClient<_>| {
-            let request = request.clone();
+            let request = to_request(request);
             async move { client.next(request).await }
         };
         match self.ask(ask).await {

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use object_store::{ObjectStore, path::Path};
 use ring::hmac;
 use skein_base::error::{Error, Result};
-use skein_compact::{JobQueue, Progress, jobs::Job};
+use skein_compact::{Assignment, JobQueue, JobRequest, Progress};
 use skein_flight::cluster::PROTOCOL;
 use skein_ingest::log::owner::{self, CLUSTER_FOLDER, Holder};
 use skein_ring::{Member, Membership, Role};
@@ -212,10 +212,10 @@ pub(super) struct JobsForMembers {
 
 #[async_trait]
 impl JobQueue for JobsForMembers {
-    async fn next(&self, worker: &str) -> Result<Option<Job>> {
-        let members = self.members.members();
+    async fn next(&self, request: &JobRequest) -> Result<Option<Assignment>> {
+        let (members, worker) = (self.members.members(), request.worker.as_str());
         if members.iter().any(|member| member.id == worker && member.protocol == PROTOCOL) {
-            return self.queue.next(worker).await;
+            return self.queue.next(request).await;
         }
         // With this kind of error, a worker goes on to the other schedulers that it knows.
         Err(Error::unavailable(format!(

@@ -1,6 +1,13 @@
 //! The jobs that wait for a worker, and those that workers have. They live only in memory.
+//!
+//! Jobs of a similar size are served oldest first. The size classes share the workers by start-time fair
+//! queueing: each gets the same amount of estimated memory. So a busy tenant does not wait for a thousand
+//! small ones, and these do not wait for the end of its backlog.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use skein_base::{
     clock::{Stopwatch, nanos},
@@ -9,13 +16,18 @@ use skein_base::{
 use skein_spans::BlockId;
 
 use crate::{
-    Progress,
+    Assignment, JobRequest, Progress,
     cluster::SchedulerMetrics,
     jobs::{Job, Work},
 };
 
 /// A job is given up if its worker has sent nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// A job counts with at most this size for the order of service. So about a hundred of the smallest jobs
+/// run between two of the largest.
+const COST_MAX: u64 = 512 << 20;
+/// Setting the gauges takes a look at each job, so those of a longer queue are only set once per cycle.
+const SHOWN_AT_ONCE_MAX: usize = 256;
 
 /// The kind of a job. Each kind fails and waits by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +94,25 @@ pub(super) fn collide(one: &Work, other: &Work) -> bool {
     lane(one) == lane(other) || inputs(one).iter().any(|id| inputs(other).contains(id))
 }
 
+/// A job that waits for a worker.
+#[derive(Debug)]
+struct PlannedJob {
+    tenant: TenantId,
+    work: Work,
+    memory_bytes: u64,
+}
+
+impl PlannedJob {
+    fn cost(&self) -> u64 {
+        self.memory_bytes.clamp(1, COST_MAX)
+    }
+
+    /// The jobs of a class differ by less than a factor of two.
+    fn size_class(&self) -> u32 {
+        self.cost().ilog2()
+    }
+}
+
 /// A job that was handed out, and whose end its tenant has not dealt with yet.
 #[derive(Debug)]
 pub(super) struct OpenJob {
@@ -93,6 +124,7 @@ pub(super) struct OpenJob {
     pub(super) seconds: f64,
     watch: Stopwatch,
     worker: String,
+    memory_bytes: u64,
     heard_unix_nano: u64,
 }
 
@@ -105,15 +137,20 @@ impl OpenJob {
 /// All jobs. There are at most three per tenant.
 #[derive(Debug)]
 pub(super) struct Board {
-    /// The oldest first, so that tenants take turns.
-    planned: VecDeque<(TenantId, Work)>,
+    /// The oldest first.
+    planned: VecDeque<PlannedJob>,
     open: Vec<OpenJob>,
+    /// The virtual time at which the last job was assigned. It counts the costs of jobs.
+    virtual_now: u64,
+    /// The virtual time from which each size class has its next turn.
+    turns: BTreeMap<u32, u64>,
     metrics: SchedulerMetrics,
 }
 
 impl Board {
     pub(super) fn new(metrics: SchedulerMetrics) -> Self {
-        Self { planned: VecDeque::new(), open: Vec::new(), metrics }
+        let (planned, turns) = (VecDeque::new(), BTreeMap::new());
+        Self { planned, open: Vec::new(), virtual_now: 0, turns, metrics }
     }
 
     /// Forgets all jobs.
@@ -123,18 +160,20 @@ impl Board {
         self.show();
     }
 
-    /// Replaces the planned jobs of a tenant. A job keeps the place of its predecessor. Jobs that
-    /// collide with open ones are left out.
-    pub(super) fn offer(&mut self, tenant: &TenantId, mut works: Vec<Work>) {
-        works.retain(|work| !self.open_of(tenant).any(|it| collide(&it.job.work, work)));
-        self.planned.retain_mut(|(own, planned)| {
-            if own != tenant {
+    /// Replaces the planned jobs of a tenant. Each comes with its estimated memory. A job keeps the place
+    /// of its predecessor. Jobs that collide with open ones are left out.
+    pub(super) fn offer(&mut self, tenant: &TenantId, mut works: Vec<(Work, u64)>) {
+        works.retain(|(work, _)| !self.open_of(tenant).any(|it| collide(&it.job.work, work)));
+        self.planned.retain_mut(|planned| {
+            if planned.tenant != *tenant {
                 return true;
             }
-            let same = works.iter().position(|work| lane(work) == lane(planned));
-            same.map(|at| *planned = works.remove(at)).is_some()
+            let same = works.iter().position(|(work, _)| lane(work) == lane(&planned.work));
+            same.map(|at| (planned.work, planned.memory_bytes) = works.remove(at)).is_some()
         });
-        self.planned.extend(works.into_iter().map(|work| (tenant.clone(), work)));
+        let planned =
+            |(work, memory_bytes)| PlannedJob { tenant: tenant.clone(), work, memory_bytes };
+        self.planned.extend(works.into_iter().map(planned));
     }
 
     /// Returns the jobs of a tenant that were handed out.
@@ -144,18 +183,53 @@ impl Board {
 
     /// Returns true if a job of the tenant is planned or open.
     pub(super) fn has_jobs(&self, tenant: &TenantId) -> bool {
-        self.open_of(tenant).next().is_some() || self.planned.iter().any(|(own, _)| own == tenant)
+        self.open_of(tenant).next().is_some() || self.planned.iter().any(|it| it.tenant == *tenant)
     }
 
-    /// Gives the oldest planned job to a worker. With `only`, it must belong to this tenant.
+    /// Gives a worker the job whose turn it is. Returns None if this does not fit beside the worker's
+    /// running jobs: smaller ones that passed it could keep it waiting for ever. A worker has one job
+    /// per tenant, so that no tenant fills it.
+    pub(super) fn assign(
+        &mut self,
+        request: &JobRequest,
+        now_unix_nano: u64,
+    ) -> Option<Assignment> {
+        let own: Vec<&OpenJob> =
+            self.open.iter().filter(|it| it.worker == request.worker && it.is_running()).collect();
+        let turn_of = |planned: &PlannedJob| {
+            self.turns.get(&planned.size_class()).copied().unwrap_or(0).max(self.virtual_now)
+        };
+        let is_free = |planned: &&PlannedJob| own.iter().all(|it| it.job.tenant != planned.tenant);
+        let chosen = self.planned.iter().filter(is_free).min_by_key(|planned| turn_of(planned))?;
+        // The tenant's own jobs keep their order, which is by urgency.
+        let at = self.planned.iter().position(|planned| planned.tenant == chosen.tenant)?;
+        let (planned, turn) = (&self.planned[at], turn_of(chosen));
+        let memory_bytes = planned.memory_bytes;
+        let needed = own.iter().map(|it| it.memory_bytes).fold(memory_bytes, u64::saturating_add);
+        if !own.is_empty() && needed > request.memory_bytes {
+            return None;
+        }
+        let (class, next_turn) = (planned.size_class(), turn_of(planned) + planned.cost());
+        self.turns.insert(class, next_turn);
+        self.virtual_now = turn;
+        let job = self.start(at, &request.worker, now_unix_nano)?;
+        Some(Assignment { job, memory_bytes })
+    }
+
+    /// Gives the oldest planned job to a caller that runs one at a time. With `only`, it must belong to
+    /// this tenant.
     pub(super) fn hand_out(
         &mut self,
         worker: &str,
         only: Option<&TenantId>,
         now_unix_nano: u64,
     ) -> Option<Job> {
-        let is_meant = |(tenant, _): &(TenantId, Work)| only.is_none_or(|only| only == tenant);
-        let (tenant, work) = self.planned.remove(self.planned.iter().position(is_meant)?)?;
+        let at = self.planned.iter().position(|it| only.is_none_or(|only| *only == it.tenant))?;
+        self.start(at, worker, now_unix_nano)
+    }
+
+    fn start(&mut self, at: usize, worker: &str, now_unix_nano: u64) -> Option<Job> {
+        let PlannedJob { tenant, work, memory_bytes } = self.planned.remove(at)?;
         self.metrics.handed_out(&tenant);
         let job = Job { tenant, id: BlockId::random(), work };
         self.open.push(OpenJob {
@@ -165,9 +239,12 @@ impl Board {
             seconds: 0.,
             watch: Stopwatch::start(),
             worker: worker.to_owned(),
+            memory_bytes,
             heard_unix_nano: now_unix_nano,
         });
-        self.show();
+        if self.planned.len() <= SHOWN_AT_ONCE_MAX {
+            self.show();
+        }
         Some(job)
     }
 
@@ -184,9 +261,12 @@ impl Board {
         Some(open.job.tenant.clone())
     }
 
-    /// Gives up the running job of a worker that asks for another one. Returns its tenant.
-    pub(super) fn give_up_of(&mut self, worker: &str) -> Vec<TenantId> {
-        self.give_up(|open| open.worker == worker, "restarted or lost the job")
+    /// Gives up the running jobs that a worker's request does not name. Returns their tenants.
+    pub(super) fn give_up_of(&mut self, request: &JobRequest) -> Vec<TenantId> {
+        let is_lost = |open: &OpenJob| {
+            open.worker == request.worker && !request.running.contains(&open.job.id)
+        };
+        self.give_up(is_lost, "restarted or lost the job")
     }
 
     /// Gives up the jobs of silent workers.
@@ -213,11 +293,11 @@ impl Board {
 
     /// Sets the gauges of planned and open jobs.
     pub(super) fn show(&self) {
-        let of_blocks = self.planned.iter().filter(|(_, work)| lane(work) != Kind::SegmentMerge);
+        let of_blocks = self.planned.iter().filter(|it| lane(&it.work) != Kind::SegmentMerge);
         self.metrics.set_jobs(
             self.open.iter().map(|open| &open.job.tenant),
-            self.planned.iter().map(|(tenant, _)| tenant),
-            of_blocks.map(|(_, work)| inputs(work).len()).sum(),
+            self.planned.iter().map(|planned| &planned.tenant),
+            of_blocks.map(|planned| inputs(&planned.work).len()).sum(),
         );
     }
 }

@@ -13,7 +13,8 @@
 //! | `stages` | decides which downsampling jobs are due |
 //! | `barrier` | holds a downsampling job back until earlier blocks are indexed |
 //! | `offer` | plans the jobs of a tenant |
-//! | `board` | the jobs that wait for a worker, and those that workers have |
+//! | `estimate` | the memory of a job |
+//! | `board` | the jobs that wait for a worker, their order, and the jobs that workers have |
 //! | `outcomes` | applies the outcome of a job |
 //! | `manifests` | reads and changes a manifest, and publishes patches |
 //! | `catalog` | reconciles the manifest with the tenant's folder, and waits for a restore |
@@ -53,6 +54,7 @@ mod cancelling;
 mod catalog;
 mod deletions;
 mod erasure;
+mod estimate;
 mod expiry;
 mod grace_period;
 mod kept_traces;
@@ -76,6 +78,7 @@ mod tests;
 mod withheld;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     pin::pin,
     sync::Arc,
@@ -119,11 +122,11 @@ use self::{
     tenant::Tenant,
 };
 use crate::{
-    CompactionMetrics, CompactionSettings, JobQueue, NoProcesses, Processes, Progress,
-    TenantCompaction, TenantCompactions,
+    Assignment, CompactionMetrics, CompactionSettings, JobQueue, JobRequest, NoProcesses,
+    Processes, Progress, TenantCompaction, TenantCompactions,
     cluster::{ClusterParts, SchedulerMetrics, election::Term},
     grace,
-    jobs::{Job, JobLimits, JobRunner},
+    jobs::{JobLimits, JobRunner},
     retention::RetentionReport,
     safeguards::Safeguards,
     trigger,
@@ -551,6 +554,8 @@ impl Shared {
         let tenant = self.board.lock().update(job, progress, self.now());
         if has_ended && let Some(tenant) = &tenant {
             self.want_pass(tenant, None);
+            // The worker may have room for a waiting job now.
+            self.job_planned.notify_waiters();
         }
         tenant.is_some()
     }
@@ -587,9 +592,12 @@ impl Shared {
         }));
         ids.extend(catalog.served_tenants());
         ids.extend(markers.keys().filter(|id| catalog.serves(id)).cloned());
+        // Unindexed blocks slow down queries, so the tenants with the most go first.
+        let mut by_backlog = Vec::from_iter(&ids);
+        by_backlog.sort_by_key(|id| Reverse(markers.get(*id).map_or(0, |it| it.blocks.len())));
         {
             let mut tenants = self.tenants.lock();
-            for id in &ids {
+            for id in by_backlog {
                 tenants.want_pass(id, Some(markers.remove(id).unwrap_or_default()));
             }
         }
@@ -686,8 +694,8 @@ impl Shared {
 
 #[async_trait]
 impl JobQueue for Shared {
-    async fn next(&self, worker: &str) -> Result<Option<Job>> {
-        let left = self.board.lock().give_up_of(worker);
+    async fn next(&self, request: &JobRequest) -> Result<Option<Assignment>> {
+        let left = self.board.lock().give_up_of(request);
         left.iter().for_each(|tenant| self.want_pass(tenant, None));
         let mut is_leading = self.is_leading.subscribe();
         let mut standing_by = pin!(is_leading.wait_for(|is_leading| !is_leading).map(drop));
@@ -695,7 +703,7 @@ impl JobQueue for Shared {
             loop {
                 let planned = self.job_planned.notified();
                 if !self.parts.has_old_members()
-                    && let Some(job) = self.board.lock().hand_out(worker, None, self.now())
+                    && let Some(job) = self.board.lock().assign(request, self.now())
                 {
                     return job;
                 }
@@ -708,7 +716,7 @@ impl JobQueue for Shared {
             job = timeout(JOB_WAIT, planned) => job.ok(),
         };
         if job.is_none() {
-            self.parts.job_metrics.not_found(worker);
+            self.parts.job_metrics.not_found(&request.worker);
         }
         Ok(job)
     }

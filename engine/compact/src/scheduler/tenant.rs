@@ -14,6 +14,7 @@ use super::{
     board::Kind,
     catalog::TenantCatalog,
     deletions::Deletions,
+    estimate,
     expiry::Expiry,
     grace_period::GracePeriod,
     offer::{Attempts, Planner},
@@ -249,8 +250,10 @@ impl Tenant {
             self.catalog.manifests.edit(pass, |it| it.rollup_attributes.clone_from(wanted)).await?;
             works = Planner { pass, tenant: self }.due();
         }
-        let is_any = !works.is_empty();
-        pass.shared.board.lock().offer(pass.id, works);
+        let (is_any, view) = (!works.is_empty(), pass.view());
+        let sizes: Vec<u64> =
+            works.iter().map(|work| estimate::memory_bytes(work, &view)).collect();
+        pass.shared.board.lock().offer(pass.id, works.into_iter().zip(sizes).collect());
         if is_any {
             pass.shared.job_planned.notify_waiters();
         }

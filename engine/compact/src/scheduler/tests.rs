@@ -4,6 +4,7 @@
 
 mod grace_failures;
 mod grace_races;
+mod sharing;
 mod unpublished;
 
 use std::{
@@ -39,7 +40,7 @@ use super::*;
 use crate::{
     IndexingTrigger, Worker,
     cluster::{IngesterLogs, WorkerMetrics},
-    jobs::Work,
+    jobs::{Job, Work},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);

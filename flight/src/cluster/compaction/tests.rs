@@ -24,14 +24,14 @@ use super::*;
 
 /// A fake queue. It answers every request with `next`, and records the reports of workers.
 struct Queue {
-    next: Box<dyn Fn() -> Result<Option<Job>> + Send + Sync>,
+    next: Box<dyn Fn() -> Result<Option<Assignment>> + Send + Sync>,
     news: std::sync::Mutex<Vec<(BlockId, Progress)>>,
 }
 
 #[async_trait]
 impl JobQueue for Queue {
-    async fn next(&self, worker: &str) -> Result<Option<Job>> {
-        assert_eq!(worker, "worker-0");
+    async fn next(&self, asked: &JobRequest) -> Result<Option<Assignment>> {
+        assert_eq!(*asked, request());
         (self.next)()
     }
 
@@ -43,7 +43,7 @@ impl JobQueue for Queue {
 }
 
 async fn serve(
-    next: impl Fn() -> Result<Option<Job>> + Send + Sync + 'static,
+    next: impl Fn() -> Result<Option<Assignment>> + Send + Sync + 'static,
 ) -> (Arc<Queue>, Arc<str>) {
     let queue = Arc::new(Queue { next: Box::new(next), news: Default::default() });
     (queue.clone(), serve_queue(queue).await)
@@ -60,6 +60,15 @@ async fn serve_queue(queue: Arc<dyn JobQueue>) -> Arc<str> {
 fn client_of(urls: &[&Arc<str>]) -> SchedulerClient {
     let urls: Vec<Arc<str>> = urls.iter().copied().cloned().collect();
     SchedulerClient::new(Peers::default(), move || urls.clone())
+}
+
+fn request() -> JobRequest {
+    let running = [7, 8].map(BlockId::from_u128).to_vec();
+    JobRequest { worker: "worker-0".into(), memory_bytes: 1 << 30, running }
+}
+
+fn assignment() -> Assignment {
+    Assignment { job: job(), memory_bytes: 5 << 20 }
 }
 
 fn job() -> Job {
@@ -79,13 +88,13 @@ fn job() -> Job {
 async fn the_process_that_schedules_is_found() {
     let standing_by = || Err(Error::unavailable("another process is the compaction scheduler"));
     let (_, first) = serve(standing_by).await;
-    let (queue, second) = serve(|| Ok(Some(job()))).await;
+    let (queue, second) = serve(|| Ok(Some(assignment()))).await;
     // This socket refuses connections, and keeps other tests from getting its port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let gone: Arc<str> = format!("http://{}", closed.local_addr().unwrap()).into();
     let client = client_of(&[&gone, &first, &second]);
-    assert_eq!(client.next("worker-0").await.unwrap(), Some(job()));
+    assert_eq!(client.next(&request()).await.unwrap(), Some(assignment()));
     assert_eq!(client.last.lock().await.as_ref(), Some(&second));
 
     let failed = Progress::Failed { reason: "no room".into(), corrupt_segments: vec![job().id] };
@@ -95,7 +104,7 @@ async fn the_process_that_schedules_is_found() {
         assert_eq!(client.update(output, progress.clone()).await.unwrap(), at == 0);
         assert_eq!(queue.news.lock().unwrap().last(), Some(&(output, progress.clone())));
     }
-    let nobody = client_of(&[&gone, &first]).next("worker-0").await.unwrap_err();
+    let nobody = client_of(&[&gone, &first]).next(&request()).await.unwrap_err();
     assert_eq!(nobody.kind(), ErrorKind::Unavailable);
     assert!(nobody.message().contains(&*first), "{nobody}");
 }
@@ -103,16 +112,16 @@ async fn the_process_that_schedules_is_found() {
 #[tokio::test]
 async fn no_job_is_no_error_and_an_error_keeps_its_kind() {
     let (_, idle) = serve(|| Ok(None)).await;
-    assert_eq!(client_of(&[&idle]).next("worker-0").await.unwrap(), None);
+    assert_eq!(client_of(&[&idle]).next(&request()).await.unwrap(), None);
     let (_, full) = serve(|| Err(Error::exhausted("too many workers"))).await;
-    let error = client_of(&[&full, &idle]).next("worker-0").await.unwrap_err();
+    let error = client_of(&[&full, &idle]).next(&request()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Exhausted);
 }
 
 #[test]
 fn messages_that_are_no_job_are_refused() {
-    let response = to_response(&job()).unwrap();
-    assert_eq!(from_response(response.clone()).unwrap(), job());
+    let response = to_response(assignment()).unwrap();
+    assert_eq!(from_response(response.clone()).unwrap(), assignment());
     // An earlier version sends a merge in another field.
     for detail in [None, Some(JobDetail { tenant: "acme".into(), ..JobDetail::default() })] {
         let error = from_response(NextJobResponse { detail, ..response.clone() }).unwrap_err();
@@ -120,6 +129,17 @@ fn messages_that_are_no_job_are_refused() {
     }
     let update = UpdateJobStatusRequest { job_id: job().id.to_string(), ..Default::default() };
     assert_eq!(from_update(update).unwrap_err().kind(), ErrorKind::Invalid);
+}
+
+#[test]
+fn a_version_without_estimates_runs_one_job_at_a_time() {
+    let text = to_response(assignment()).unwrap().detail.unwrap().job;
+    assert_eq!(serde_json::from_str::<Job>(&text).unwrap(), job());
+    let detail = JobDetail { job: serde_json::to_string(&job()).unwrap(), ..JobDetail::default() };
+    let response = NextJobResponse { detail: Some(detail), ..NextJobResponse::default() };
+    assert_eq!(from_response(response).unwrap().memory_bytes, u64::MAX);
+    let asked = from_request(Request::new(NextJobRequest { worker_id: "old".into() })).unwrap();
+    assert_eq!((asked.memory_bytes, asked.running), (0, Vec::new()));
 }
 
 /// Writes a block with one trace per number in `traces`. Each trace has one span.
