@@ -18,6 +18,7 @@ use crate::{
     delivery::Delivery,
     directory::RuleFiles,
     evaluation::{Evaluated, Evaluator, RuleState},
+    heartbeat::Progress,
     memory::{RuleMemory, TenantMemory},
     rule::Expression,
     ruler::Shared,
@@ -36,6 +37,8 @@ const EXAMPLES_TIME_MIN: u32 = 5;
 const EXAMPLES_TIME_MAX: u32 = 30;
 /// While evaluations run, news waits this long for further news, so that one request saves all.
 const GATHERING: u32 = 2;
+/// The state is saved at least this often, which replaces one that is lost or corrupt.
+const SAVED_AGE_MAX: u32 = 3600;
 /// How long a stopping process waits for the answers to its requests.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
@@ -44,6 +47,8 @@ const LAST_ANSWERS: Duration = Duration::from_secs(2);
 pub(crate) enum Release {
     /// The lease has ended, or another process has it.
     Lost,
+    /// The process has released the lease for one that holds fewer.
+    Moved,
     /// The tenant has no rules any more, or the process stops.
     Done,
 }
@@ -71,10 +76,18 @@ pub(crate) struct Holder<'a> {
     /// The places of the rules that are being evaluated.
     running: BTreeSet<usize>,
     delivery: Delivery,
+    held_since: u32,
+    /// The end of the lease in the saved state.
+    saved_until: u32,
+    /// The same, or the later time to which the heartbeat has extended it.
     lease_until: u32,
     saving: Backoff,
-    /// True if the state differs from the saved one.
+    /// True if the state differs from the saved one by more than its [`Progress`].
     is_changed: bool,
+    /// True if a rule was evaluated after the state was saved.
+    has_progress: bool,
+    /// True while the heartbeat carries the progress.
+    is_covered: bool,
     /// Since when the state has had unsaved news: other alerts, other states, or other rules.
     news_since: Option<u32>,
     /// True if the webhook has accepted messages that the saved state still has.
@@ -83,7 +96,16 @@ pub(crate) struct Holder<'a> {
 
 impl<'a> Holder<'a> {
     pub(crate) fn new(tenant: &'a mut Tenant, state: TenantState, lease_until: u32) -> Self {
+        tenant.shared.leases.roster.set_held(
+            &tenant.id,
+            lease_until,
+            Arc::new(state.listing.clone()),
+        );
         Self {
+            held_since: tenant.shared.now(),
+            saved_until: lease_until,
+            has_progress: false,
+            is_covered: false,
             shared: tenant.shared.clone(),
             delivery: Delivery::new(tenant.shared.clone(), tenant.id.clone()),
             memory: tenant.shared.memory.of_tenant(),
@@ -111,8 +133,13 @@ impl<'a> Holder<'a> {
             if self.has_lapsed() {
                 return Release::Lost;
             }
+            self.follow_heartbeat();
             self.follow_files().await;
             self.trim_outbox();
+            if self.should_move() {
+                self.hand_over().await;
+                return Release::Moved;
+            }
             self.start_evaluations();
             if self.must_save() && !self.save().await {
                 return Release::Lost;
@@ -135,6 +162,35 @@ impl<'a> Holder<'a> {
     /// it goes on.
     fn has_lapsed(&self) -> bool {
         self.shared.now() >= self.lease_until && !self.shared.leases.is_alone()
+    }
+
+    fn follow_heartbeat(&mut self) {
+        let standing = self.shared.leases.roster.standing(&self.tenant.id, self.saved_until);
+        // A save that has failed may still have replaced the lease that the heartbeat names.
+        self.is_covered = standing.is_covered && !self.saving.is_failing();
+        if let Some(until) = standing.until.filter(|_| self.is_covered) {
+            self.lease_until = self.lease_until.max(until);
+        }
+    }
+
+    /// Returns true if another process asks for the lease, and a handover would repeat no work.
+    fn should_move(&self) -> bool {
+        let peers = self.shared.leases.roster.peers();
+        // If the other process has not taken the lease after an earlier request, it must ask again.
+        peers.seen_at > self.held_since
+            && peers.is_requested(&self.tenant.id)
+            && self.running.is_empty()
+            && self.news_since.is_none()
+            && self.state.outbox.webhook.is_empty()
+            && !self.saving.is_failing()
+    }
+
+    /// Passes the listing to the heartbeat, unless it has changes that only a save can keep.
+    fn pass_on_progress(&self) {
+        if !self.is_changed && self.news_since.is_none() {
+            let listing = Arc::new(self.state.listing.clone());
+            self.shared.leases.roster.set_held(&self.tenant.id, self.saved_until, listing);
+        }
     }
 
     /// Waits until something ends or changes, at most until the next second.
@@ -266,10 +322,12 @@ impl<'a> Holder<'a> {
         if is_news(&before, &after) {
             self.news_since.get_or_insert(now);
         }
+        self.is_changed |= !Progress::covers(&before, &after);
         self.rule_memory[at].set(after.bytes());
         self.state.listing.rules[at] = Arc::new(RuleState { evaluation_seconds: seconds, ..after });
         self.merge_equal_alerts();
-        self.is_changed = true;
+        self.has_progress = true;
+        self.pass_on_progress();
     }
 
     /// Passes the present rules and alerts to the API and the metrics.
@@ -281,18 +339,21 @@ impl<'a> Holder<'a> {
         self.tenant.metrics.show(listing);
     }
 
-    /// News is saved at once. New values and times are saved when all evaluations have ended, but
-    /// at most four times per lease. So with the usual interval, one write per minute does both,
-    /// and renews the lease too.
+    /// News is saved at once. Other changes are saved when all evaluations have ended, but at most four
+    /// times per lease. New times and values, and the renewal of the lease, are left to the heartbeat
+    /// while this works.
     fn must_save(&self) -> bool {
         let (now, lease) = (self.shared.now(), self.shared.leases.seconds);
-        let (age, is_idle) =
-            (now.abs_diff(self.lease_until.saturating_sub(lease)), self.running.is_empty());
+        let [age, lease_age] =
+            [self.saved_until, self.lease_until].map(|end| now.abs_diff(end.saturating_sub(lease)));
+        let (is_idle, is_changed) =
+            (self.running.is_empty(), self.is_changed || self.has_progress && !self.is_covered);
         let is_due =
             self.news_since.is_some_and(|since| is_idle || now.abs_diff(since) >= GATHERING)
                 || self.has_sent && (self.state.outbox.webhook.is_empty() || age >= GATHERING)
-                || self.is_changed && is_idle && age >= lease.div_ceil(4)
-                || age >= lease * 2 / 3;
+                || is_changed && is_idle && age >= lease.div_ceil(4)
+                || lease_age >= lease * 2 / 3
+                || age >= SAVED_AGE_MAX;
         is_due && self.saving.is_over(now)
     }
 
@@ -305,6 +366,8 @@ impl<'a> Holder<'a> {
             Ok(is_holder) => {
                 (self.lease_until, self.saving) = (now + leases.seconds, Backoff::default());
                 (self.is_changed, self.news_since, self.has_sent) = (false, None, false);
+                (self.saved_until, self.has_progress) = (self.lease_until, false);
+                self.pass_on_progress();
                 return is_holder;
             }
             Err(error) => {

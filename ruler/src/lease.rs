@@ -3,6 +3,7 @@
 //!
 //! The object is only changed with a condition, after its holder was read. So a process that has
 //! lost the lease cannot overwrite the state of its successor. Saving the state renews the lease.
+//! Between two saves, the holder's [heartbeat](crate::heartbeat) extends it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,6 +22,7 @@ use skein_store::{
 };
 
 use crate::{
+    roster::Roster,
     state::{Listing, TenantState},
     time,
 };
@@ -84,6 +86,7 @@ pub(crate) struct Leases {
     /// The duration of a lease.
     pub(crate) seconds: u32,
     writer: ConditionalWriter,
+    pub(crate) roster: Roster,
 }
 
 impl Leases {
@@ -98,7 +101,9 @@ impl Leases {
         // A cluster has checked its store at the start.
         let writer = ConditionalWriter::new(shared_folder.clone()).checked_if(name.is_some());
         let (name, run) = (name.unwrap_or_default(), random_uuid().to_string());
-        Self { store, shared_folder, clock, name, run, seconds, writer }
+        let (folder, process) = (shared_folder.clone().join("rules"), (name.clone(), run.clone()));
+        let roster = Roster::new(store.clone(), folder, clock.clone(), process, seconds);
+        Self { store, shared_folder, clock, name, run, seconds, writer, roster }
     }
 
     /// Returns true in a single process, which has nobody to take over from it.
@@ -124,13 +129,21 @@ impl Leases {
         Ok(objects.iter().filter_map(|it| TenantId::parse(it.location.filename()?).ok()).collect())
     }
 
-    /// Returns the rules of a tenant as their holder has last saved them. Cost: one request.
+    /// Returns the rules of a tenant as their holder has last written them. Cost: one request, if the
+    /// heartbeats are known.
     pub(crate) async fn listing(&self, tenant: &TenantId) -> Result<Listing> {
         let path = self.path(tenant)?;
-        match in_time(swap::read(&*self.store, &path)).await? {
-            Some(object) => Ok(decode::<Saved<TenantState>>(&path, &object.bytes)?.state.listing),
-            None => Ok(Listing::default()),
+        let Some(object) = in_time(swap::read(&*self.store, &path)).await? else {
+            return Ok(Listing::default());
+        };
+        let Saved { lease, mut state } = decode::<Saved<TenantState>>(&path, &object.bytes)?;
+        let since = time::now(&*self.clock).saturating_sub(self.roster.interval());
+        if let Ok(peers) = self.roster.peers_since(since).await
+            && let Some((_, progress)) = peers.extension(&lease.run, tenant, lease.until)
+        {
+            progress.apply(&mut state.listing);
         }
+        Ok(state.listing)
     }
 
     /// Takes the lease if it is free. Cost: one request, and one more if it is free. Errors: those
@@ -143,16 +156,30 @@ impl Leases {
         };
         let mut state = TenantState::default();
         if let Some(object) = &object {
+            let mut peers = self.roster.peers();
             if let Ok(OnlyLease { lease }) = decode(&path, &object.bytes) {
                 // A process without files would end all alerts. So those with files go first.
-                let free_at = lease.until + if claim.has_files { 0 } else { self.seconds };
+                let mut free_at = lease.until + if claim.has_files { 0 } else { self.seconds };
                 let is_own = lease.run == self.run || claim.is_first && lease.name == self.name;
+                if now >= free_at || is_own {
+                    peers = match self.roster.peers_since(now).await {
+                        Err(_) if self.is_alone() => peers,
+                        read => read?,
+                    };
+                    let extension = peers.extension(&lease.run, tenant, lease.until);
+                    free_at += extension.map_or(0, |(until, _)| until.saturating_sub(lease.until));
+                }
                 if now < free_at && !is_own {
                     return Ok(Taking::Held(free_at));
                 }
             }
             match decode::<Saved<TenantState>>(&path, &object.bytes) {
-                Ok(saved) => state = saved.state,
+                Ok(Saved { lease, state: saved }) => {
+                    state = saved;
+                    if let Some((_, progress)) = peers.extension(&lease.run, tenant, lease.until) {
+                        progress.apply(&mut state.listing);
+                    }
+                }
                 Err(error) => {
                     tracing::error!(%tenant, %error, "failed to load the saved rule state; all alerts are reset")
                 }
@@ -225,18 +252,18 @@ impl Leases {
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let late = |_| Err(Error::unavailable("the object store request timed out"));
     tokio::time::timeout(STORE_TIMEOUT, work).await.unwrap_or_else(late)
 }
 
-fn encode(saved: &impl Serialize) -> Result<Vec<u8>> {
+pub(crate) fn encode(saved: &impl Serialize) -> Result<Vec<u8>> {
     let failed = || Error::internal("encoding rule state");
     let json = checksum::to_json(saved)?;
     zstd::encode_all(&*json, 1).map_err(|error| failed().with_source(error))
 }
 
-fn decode<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T> {
+pub(crate) fn decode<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T> {
     let json = zstd::decode_all(bytes).map_err(|error| corruption::found(path, error))?;
     checksum::from_json(path, &json)
 }

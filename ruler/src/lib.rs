@@ -14,6 +14,7 @@
 //! |---|---|
 //! | [`settings`] | the section `ruler` |
 //! | [`labels`], [`template`] | labels as Prometheus allows them; Go templates |
+//! | `roster`, `heartbeat`, `peers` | one object per process that extends all its leases; spreading the leases |
 //! | `incidents` | rules with `changes` |
 //! | `memory` | the memory of alerts, by tenant and rule |
 //! | `samples` | the `ALERTS` series, and the stale markers of removed rules |
@@ -43,6 +44,7 @@ mod examples;
 mod external;
 pub mod file;
 mod filter;
+mod heartbeat;
 mod hints;
 mod holder;
 pub mod http;
@@ -53,10 +55,12 @@ pub mod links;
 pub mod lint;
 mod memory;
 mod metrics;
+mod peers;
 pub mod queries;
 mod receivers;
 pub mod replay;
 mod results;
+mod roster;
 pub mod rule;
 pub mod ruler;
 mod samples;

@@ -38,6 +38,8 @@ use crate::{
 const SETTLING: Duration = Duration::from_millis(250);
 /// How often the store is searched for the states of tenants whose files were removed.
 const CLEANING_INTERVAL: u32 = 600;
+/// How long a stopping process waits for the deletion of its heartbeat.
+const LEAVING: Duration = Duration::from_secs(1);
 /// The most states that the API reads from the store at the same time. Each can be as large as the
 /// memory for alerts.
 const READS_MAX: usize = 2;
@@ -50,6 +52,8 @@ pub struct RulerParts {
     pub multitenancy_enabled: bool,
     /// The name of this process in its cluster, which is not empty. None for a single process.
     pub member_name: Option<String>,
+    /// Returns the names of the living query-frontends of the cluster.
+    pub frontends: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// `query_frontend.max_query_expression_size_bytes`.
     pub expression_bytes_max: usize,
     /// The memory for the alerts of all tenants.
@@ -131,6 +135,7 @@ pub struct Ruler {
     multitenancy_enabled: bool,
     /// The folder of the saved states, for error messages.
     state_folder: String,
+    frontends: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     shown: Mutex<BTreeMap<TenantId, Shown>>,
     reads: Semaphore,
 }
@@ -180,6 +185,7 @@ impl Ruler {
             file_settings,
             multitenancy_enabled,
             state_folder,
+            frontends: parts.frontends,
             shown,
             reads,
         })
@@ -188,10 +194,15 @@ impl Ruler {
     /// Evaluates rules on the current runtime until `stop` is true. Then it saves all states, and
     /// gives up the leases.
     pub async fn run(&self, stop: watch::Receiver<bool>) {
+        let Shared { leases, turns, queries_max, .. } = &*self.shared;
+        let is_idle = || turns.available_permits() == *queries_max;
         tokio::select! {
             () = self.follow_files(stop) => {}
+            () = leases.roster.run(&*self.frontends, is_idle) => {}
             () = self.shared.receivers.discover(self.settings.poll_interval) => {}
         }
+        // A heartbeat that stays expires by itself.
+        let _ = tokio::time::timeout(LEAVING, leases.roster.leave()).await;
     }
 
     async fn follow_files(&self, mut stop: watch::Receiver<bool>) {
@@ -322,5 +333,7 @@ impl Ruler {
     }
 }
 
+#[cfg(test)]
+mod many_tenants;
 #[cfg(test)]
 mod tests;

@@ -16,6 +16,9 @@ use crate::{
     time::Backoff,
 };
 
+/// How long a free lease is left to the process to which its tenant is assigned.
+const PRECEDENCE: u32 = 10;
+
 /// What the task of a tenant passes to the API.
 #[derive(Clone, Default)]
 pub(crate) struct Status {
@@ -41,11 +44,37 @@ pub(crate) struct Tenant {
 impl Tenant {
     /// Runs until the ruler stops, or until the tenant has no files and nothing is left to do.
     pub(crate) async fn run(mut self) {
-        let (mut is_first, mut backoff) = (true, Backoff::default());
+        self.contend().await;
+        self.shared.leases.roster.remove(&self.id);
+    }
+
+    async fn contend(&mut self) {
+        let (mut is_first, mut backoff, mut free_since) = (true, Backoff::default(), None);
+        let shared = self.shared.clone();
+        let roster = &shared.leases.roster;
         // The holder may give up the lease before its end.
-        let look_interval = (self.shared.leases.seconds / 2).max(1);
+        let look_interval = roster.interval();
         while !*self.stop.borrow() {
             let claim = Claim { has_files: !self.read_files().is_empty(), is_first };
+            let (peers, now) = (roster.peers(), shared.now());
+            let is_held = peers.is_held(&self.id);
+            if claim.has_files {
+                roster.set_waiting(&self.id);
+            }
+            // While the heartbeats can be read, they save the request for the lease.
+            if claim.has_files && !is_first && now.abs_diff(peers.seen_at) < shared.leases.seconds {
+                if is_held {
+                    free_since = None;
+                    self.wait(look_interval, is_held).await;
+                    continue;
+                }
+                if now.abs_diff(*free_since.get_or_insert(now)) < PRECEDENCE
+                    && peers.is_for_other(&self.id)
+                {
+                    self.wait(1, is_held).await;
+                    continue;
+                }
+            }
             let taking = self.shared.leases.take(&self.id, claim).await;
             let now = self.shared.now();
             self.report(
@@ -54,10 +83,11 @@ impl Tenant {
             );
             let pause = match taking {
                 Ok(Taking::Taken(state, until)) => {
-                    if self.hold(state, until).await != Release::Lost {
+                    if self.hold(state, until).await == Release::Done {
                         return;
                     }
-                    (is_first, backoff) = (false, Backoff::default());
+                    roster.set_waiting(&self.id);
+                    (is_first, backoff, free_since) = (false, Backoff::default(), None);
                     1
                 }
                 Ok(Taking::Held(until)) if claim.has_files => {
@@ -72,7 +102,7 @@ impl Tenant {
                     backoff.pause()
                 }
             };
-            self.wait(Duration::from_secs(pause.into())).await;
+            self.wait(pause, is_held).await;
         }
     }
 
@@ -106,10 +136,13 @@ impl Tenant {
         release
     }
 
-    /// Waits for this time, for a change of the files, or for the stop.
-    async fn wait(&mut self, pause: Duration) {
+    /// Waits for `seconds`, for a change of the files, for the stop, or until the heartbeats no longer
+    /// agree with `was_held`.
+    async fn wait(&mut self, seconds: u32, was_held: bool) {
+        let (roster, id) = (&self.shared.leases.roster, &self.id);
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(Duration::from_secs(seconds.into())) => {}
+            () = roster.wait_for(|peers| peers.is_held(id) != was_held) => {}
             Ok(()) = self.files.changed() => {}
             Ok(()) = self.stop.changed() => {}
         }

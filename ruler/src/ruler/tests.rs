@@ -80,6 +80,7 @@ impl Rulers {
             },
             multitenancy_enabled: false,
             member_name: name.map(str::to_owned),
+            frontends: Arc::new(Vec::new),
             expression_bytes_max: 0,
             alerts_bytes_max: 64 << 20,
             queries: Arc::new(answers),

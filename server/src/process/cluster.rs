@@ -251,6 +251,12 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    /// Returns a function that lists the names of the living query-frontends.
+    pub(crate) fn frontends(&self) -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
+        let members = self.members.clone();
+        Arc::new(move || super::members::names_of(&members, Role::QueryFrontend))
+    }
+
     /// Waits until the ingester stores spans and the other processes that this one needs are there,
     /// or until the process is asked to stop.
     pub(super) async fn wait_until_ready(&self, stop: &StopAsked) {

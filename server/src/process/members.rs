@@ -186,6 +186,12 @@ pub fn addresses_of(members: &Membership, role: Role) -> Vec<Arc<str>> {
     members.iter().filter(is_usable).map(|member| member.address.as_str().into()).collect()
 }
 
+/// Returns the names of the living members with a role.
+pub(super) fn names_of(members: &Membership, role: Role) -> Vec<String> {
+    let members = members.members();
+    members.iter().filter(|it| is_here(it) && it.has_role(role)).map(|it| it.id.clone()).collect()
+}
+
 /// Returns true if a living member speaks another protocol. It may write blocks without markers, or
 /// merge blocks without regard to roots.
 pub fn has_old_members(members: &Membership) -> bool {

@@ -82,6 +82,10 @@ pub(crate) async fn open(
             alerts_bytes_max: MemoryBudgets::of(settings).alerts_bytes as usize,
             multitenancy_enabled,
             member_name: member.map(|member| member.name.clone()),
+            frontends: match member {
+                Some(member) => member.frontends(),
+                None => Arc::new(Vec::new),
+            },
             queries: Arc::new(EngineQueries { querier, sampling_attribute }),
             // The further second is for the time between taking live spans and ordering them.
             lag: RULES_LIVE_AGE_MAX.as_secs() as u32 + 1,
