@@ -26,7 +26,8 @@ use skein_spans::TraceId;
 
 use super::{
     bucket_counts::{self, BucketCounts},
-    cells::{Cells, NumberCell, cells_of, in_order},
+    cell_list::CellList,
+    cells::{Cells, NumberCell, in_order},
     estimate::{Sum, Weight},
     exemplars::{Candidate, Slot},
     power_counts::PowerCounts,
@@ -173,7 +174,8 @@ impl<'a> Rows<'a> {
     pub fn push_cells(&mut self, series: i32, cells: &Cells, intervals: &Range<usize>) {
         match cells {
             Cells::Counts(cells) => {
-                cells_of(cells, intervals)
+                cells
+                    .within(intervals)
                     .filter(|(_, count)| **count > 0)
                     .for_each(|(at, &count)| self.push(series, at, 0, count));
             }
@@ -186,7 +188,7 @@ impl<'a> Rows<'a> {
                 }
             }
             Cells::Numbers(cells) => {
-                for (at, cell) in cells_of(cells, intervals).filter(|(_, cell)| cell.count > 0) {
+                for (at, cell) in cells.within(intervals).filter(|(_, cell)| cell.count > 0) {
                     self.push(series, at, 0, cell.count);
                     self.numbers
                         .iter_mut()
@@ -195,13 +197,13 @@ impl<'a> Rows<'a> {
                 }
             }
             Cells::Buckets(cells) => {
-                for (at, cell) in cells_of(cells, intervals) {
+                for (at, cell) in cells.within(intervals) {
                     cell.in_order()
                         .for_each(|(bucket, count)| self.push(series, at, bucket, count));
                 }
             }
             Cells::Sketches(cells) => {
-                for (at, cell) in cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()) {
+                for (at, cell) in cells.within(intervals).filter(|(_, cell)| !cell.is_empty()) {
                     let before = self.value_counts.len();
                     let count = cell.encode(&mut self.value_counts);
                     self.value_lengths.push(self.value_counts.len() - before);
@@ -210,20 +212,21 @@ impl<'a> Rows<'a> {
             }
             Cells::WeightedCounts(cells) => {
                 for (at, cell) in
-                    cells_of(cells, intervals).filter(|(_, cell)| cell.weight > Weight::default())
+                    cells.within(intervals).filter(|(_, cell)| cell.weight > Weight::default())
                 {
                     self.push_estimate(series, at, 0, cell.weight, &cell.sums());
                 }
             }
             Cells::WeightedNumbers(cells) => {
-                for (at, cell) in cells_of(cells, intervals)
+                for (at, cell) in cells
+                    .within(intervals)
                     .filter(|(_, cell)| cell.spans.weight > Weight::default())
                 {
                     self.push_estimate(series, at, 0, cell.spans.weight, &cell.sums());
                 }
             }
             Cells::WeightedBuckets(cells) => {
-                for (at, cell) in cells_of(cells, intervals) {
+                for (at, cell) in cells.within(intervals) {
                     in_order(cell).into_iter().for_each(|(bucket, cell)| {
                         self.push_estimate(series, at, bucket, cell.weight, &cell.sums())
                     });
@@ -233,15 +236,25 @@ impl<'a> Rows<'a> {
     }
 
     /// Adds the sketches of a series that are in `intervals`, with one row per bucket.
-    pub fn push_buckets(&mut self, series: i32, cells: &[BucketCounts], intervals: &Range<usize>) {
-        for (at, cell) in cells_of(cells, intervals) {
+    pub fn push_buckets(
+        &mut self,
+        series: i32,
+        cells: &CellList<BucketCounts>,
+        intervals: &Range<usize>,
+    ) {
+        for (at, cell) in cells.within(intervals) {
             cell.in_order().for_each(|(bucket, count)| self.push(series, at, bucket, count));
         }
     }
 
     /// Adds the histograms of a series that are in `intervals`, with one row per cell.
-    pub fn push_packed(&mut self, series: i32, cells: &[PowerCounts], intervals: &Range<usize>) {
-        for (at, cell) in cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()) {
+    pub fn push_packed(
+        &mut self,
+        series: i32,
+        cells: &CellList<PowerCounts>,
+        intervals: &Range<usize>,
+    ) {
+        for (at, cell) in cells.within(intervals).filter(|(_, cell)| !cell.is_empty()) {
             let before = self.value_counts.len();
             bucket_counts::encode(cell.in_order(), &mut self.value_counts);
             self.value_lengths.push(self.value_counts.len() - before);

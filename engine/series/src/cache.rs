@@ -494,7 +494,7 @@ mod tests {
         for number in 0..series {
             let place = partial.place(vec![key_value("n", &Value::Int(number as i64))]).unwrap();
             if let Cells::Counts(cells) = partial.cells(place) {
-                cells.fill(1);
+                cells.change_all(|count| *count = 1);
             }
         }
         partial.to_batch().unwrap()

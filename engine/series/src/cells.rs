@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     bucket_counts::BucketCounts,
+    cell_list::CellList,
     estimate::{Estimate, NumberEstimate, Sum, Weight},
     power_counts::PowerCounts,
     value_counts::ValueCounts,
@@ -108,39 +109,37 @@ pub fn in_order<T: Copy>(buckets: &Sparse<T>) -> Vec<(i32, T)> {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Cells {
     /// See [`CellKind::Counts`].
-    Counts(Vec<u64>),
+    Counts(CellList<u64>),
     /// See [`CellKind::Values`].
     Values(Box<ValueCounts>),
     /// See [`CellKind::Numbers`].
-    Numbers(Vec<NumberCell>),
+    Numbers(CellList<NumberCell>),
     /// See [`CellKind::Buckets`].
-    Buckets(Vec<PowerCounts>),
+    Buckets(CellList<PowerCounts>),
     /// See [`CellKind::Sketches`].
-    Sketches(Vec<BucketCounts>),
+    Sketches(CellList<BucketCounts>),
     /// See [`CellKind::WeightedCounts`].
-    WeightedCounts(Vec<Estimate>),
+    WeightedCounts(CellList<Estimate>),
     /// See [`CellKind::WeightedNumbers`].
-    WeightedNumbers(Vec<NumberEstimate>),
+    WeightedNumbers(CellList<NumberEstimate>),
     /// See [`CellKind::WeightedBuckets`].
-    WeightedBuckets(Vec<Sparse<Estimate>>),
+    WeightedBuckets(CellList<Sparse<Estimate>>),
 }
 
 impl Cells {
-    /// Creates empty cells for `intervals` intervals.
-    pub fn new(kind: CellKind, intervals: usize) -> Self {
+    /// Creates empty cells for `intervals` intervals. See [`CellList::new`] for `is_sparse`.
+    pub fn new(kind: CellKind, intervals: usize, is_sparse: bool) -> Self {
         match kind {
-            CellKind::Counts => Self::Counts(vec![0; intervals]),
+            CellKind::Counts => Self::Counts(CellList::new(intervals, is_sparse)),
             CellKind::Values => Self::Values(Box::new(ValueCounts::new(intervals))),
-            CellKind::Numbers => Self::Numbers(vec![NumberCell::default(); intervals]),
-            CellKind::Buckets => Self::Buckets(vec![PowerCounts::default(); intervals]),
+            CellKind::Numbers => Self::Numbers(CellList::new(intervals, is_sparse)),
+            CellKind::Buckets => Self::Buckets(CellList::new(intervals, is_sparse)),
             CellKind::Sketches | CellKind::SketchRows => {
-                Self::Sketches(vec![BucketCounts::default(); intervals])
+                Self::Sketches(CellList::new(intervals, is_sparse))
             }
-            CellKind::WeightedCounts => Self::WeightedCounts(vec![Estimate::default(); intervals]),
-            CellKind::WeightedNumbers => {
-                Self::WeightedNumbers(vec![NumberEstimate::default(); intervals])
-            }
-            CellKind::WeightedBuckets => Self::WeightedBuckets(vec![Sparse::new(); intervals]),
+            CellKind::WeightedCounts => Self::WeightedCounts(CellList::new(intervals, is_sparse)),
+            CellKind::WeightedNumbers => Self::WeightedNumbers(CellList::new(intervals, is_sparse)),
+            CellKind::WeightedBuckets => Self::WeightedBuckets(CellList::new(intervals, is_sparse)),
         }
     }
 
@@ -153,16 +152,14 @@ impl Cells {
         }
         Some(match self {
             Self::Counts(cells) => {
-                Self::WeightedCounts(cells.iter().copied().map(Estimate::of_count).collect())
+                Self::WeightedCounts(cells.map(|&count| Estimate::of_count(count)))
             }
-            Self::Numbers(cells) => {
-                Self::WeightedNumbers(cells.iter().map(NumberEstimate::of_cell).collect())
-            }
+            Self::Numbers(cells) => Self::WeightedNumbers(cells.map(NumberEstimate::of_cell)),
             Self::Buckets(cells) => {
-                Self::WeightedBuckets(cells.iter().map(|cell| estimates(cell.in_order())).collect())
+                Self::WeightedBuckets(cells.map(|cell| estimates(cell.in_order())))
             }
             Self::Sketches(cells) => {
-                Self::WeightedBuckets(cells.iter().map(|cell| estimates(cell.in_order())).collect())
+                Self::WeightedBuckets(cells.map(|cell| estimates(cell.in_order())))
             }
             _ => return None,
         })
@@ -173,18 +170,18 @@ impl Cells {
         let count = |count: &mut u64| *count = count.saturating_mul(factor);
         let weight = |estimate: &mut Estimate| estimate.scale(factor);
         match self {
-            Self::Counts(cells) => cells.iter_mut().for_each(count),
+            Self::Counts(cells) => cells.change_all(count),
             Self::Values(counts) => counts.scale(factor),
-            Self::Numbers(cells) => cells.iter_mut().for_each(|cell| {
+            Self::Numbers(cells) => cells.change_all(|cell| {
                 count(&mut cell.count);
                 cell.sum.scale(factor);
             }),
-            Self::Buckets(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
-            Self::Sketches(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
-            Self::WeightedCounts(cells) => cells.iter_mut().for_each(weight),
-            Self::WeightedNumbers(cells) => cells.iter_mut().for_each(|cell| cell.scale(factor)),
+            Self::Buckets(cells) => cells.change_all(|cell| cell.scale(factor)),
+            Self::Sketches(cells) => cells.change_all(|cell| cell.scale(factor)),
+            Self::WeightedCounts(cells) => cells.change_all(weight),
+            Self::WeightedNumbers(cells) => cells.change_all(|cell| cell.scale(factor)),
             Self::WeightedBuckets(cells) => {
-                cells.iter_mut().flat_map(Sparse::values_mut).for_each(weight)
+                cells.change_all(|cell| cell.values_mut().for_each(weight))
             }
         }
     }
@@ -193,27 +190,26 @@ impl Cells {
     /// are not empty. All counts of an attribute share one row, and so do those of a sketch.
     pub fn filled(&self, intervals: &Range<usize>) -> usize {
         match self {
-            Self::Counts(cells) => {
-                cells_of(cells, intervals).filter(|(_, count)| **count > 0).count()
-            }
+            Self::Counts(cells) => cells.within(intervals).filter(|(_, count)| **count > 0).count(),
             Self::Values(counts) => counts.has_spans_in(intervals).into(),
             Self::Numbers(cells) => {
-                cells_of(cells, intervals).filter(|(_, cell)| cell.count > 0).count()
+                cells.within(intervals).filter(|(_, cell)| cell.count > 0).count()
             }
             Self::Buckets(cells) => {
-                cells_of(cells, intervals).map(|(_, cell)| cell.in_order().count()).sum()
+                cells.within(intervals).map(|(_, cell)| cell.in_order().count()).sum()
             }
             Self::Sketches(cells) => {
-                cells_of(cells, intervals).filter(|(_, cell)| !cell.is_empty()).count()
+                cells.within(intervals).filter(|(_, cell)| !cell.is_empty()).count()
             }
-            Self::WeightedCounts(cells) => cells_of(cells, intervals)
-                .filter(|(_, cell)| cell.weight > Weight::default())
-                .count(),
-            Self::WeightedNumbers(cells) => cells_of(cells, intervals)
+            Self::WeightedCounts(cells) => {
+                cells.within(intervals).filter(|(_, cell)| cell.weight > Weight::default()).count()
+            }
+            Self::WeightedNumbers(cells) => cells
+                .within(intervals)
                 .filter(|(_, cell)| cell.spans.weight > Weight::default())
                 .count(),
             Self::WeightedBuckets(cells) => {
-                cells_of(cells, intervals).map(|(_, cell)| cell.len()).sum()
+                cells.within(intervals).map(|(_, cell)| cell.len()).sum()
             }
         }
     }
@@ -223,7 +219,7 @@ impl Cells {
         match self {
             Self::Values(counts) if counts.has_spans_in(intervals) => counts.encoded_bytes_max(),
             Self::Sketches(cells) => {
-                cells_of(cells, intervals).map(|(_, cell)| cell.encoded_bytes()).sum()
+                cells.within(intervals).map(|(_, cell)| cell.encoded_bytes()).sum()
             }
             _ => 0,
         }
@@ -231,35 +227,31 @@ impl Cells {
 
     /// Estimates the memory of the cells in bytes.
     pub fn memory_bytes(&self) -> usize {
-        match self {
-            Self::Counts(cells) => cells.len() * 8,
+        let of_buckets: usize = match self {
             Self::Values(counts) => size_of::<ValueCounts>() + counts.memory_bytes(),
-            Self::Numbers(cells) => size_of_val(&**cells),
-            Self::Buckets(cells) => {
-                size_of_val(&**cells) + cells.iter().map(PowerCounts::memory_bytes).sum::<usize>()
-            }
-            Self::Sketches(cells) => {
-                size_of_val(&**cells) + cells.iter().map(BucketCounts::memory_bytes).sum::<usize>()
-            }
-            Self::WeightedCounts(cells) => size_of_val(&**cells),
-            Self::WeightedNumbers(cells) => size_of_val(&**cells),
+            Self::Buckets(cells) => cells.in_use().map(PowerCounts::memory_bytes).sum(),
+            Self::Sketches(cells) => cells.in_use().map(BucketCounts::memory_bytes).sum(),
             Self::WeightedBuckets(cells) => {
-                size_of_val(&**cells)
-                    + cells
-                        .iter()
-                        .map(|cell| cell.len() * sparse_bytes::<Estimate>())
-                        .sum::<usize>()
+                cells.in_use().map(|cell| cell.len() * sparse_bytes::<Estimate>()).sum()
             }
+            _ => 0,
+        };
+        self.list_bytes() + of_buckets
+    }
+
+    /// Returns the part of the memory that grows when a sparse list gets a cell.
+    pub(crate) fn list_bytes(&self) -> usize {
+        match self {
+            Self::Counts(cells) => cells.memory_bytes(),
+            Self::Values(_) => 0,
+            Self::Numbers(cells) => cells.memory_bytes(),
+            Self::Buckets(cells) => cells.memory_bytes(),
+            Self::Sketches(cells) => cells.memory_bytes(),
+            Self::WeightedCounts(cells) => cells.memory_bytes(),
+            Self::WeightedNumbers(cells) => cells.memory_bytes(),
+            Self::WeightedBuckets(cells) => cells.memory_bytes(),
         }
     }
-}
-
-/// Returns the cells of `intervals`, each with its interval. The intervals must exist.
-pub fn cells_of<'a, T>(
-    cells: &'a [T],
-    intervals: &Range<usize>,
-) -> impl Iterator<Item = (usize, &'a T)> + use<'a, T> {
-    intervals.clone().zip(&cells[intervals.clone()])
 }
 
 /// Returns the estimated size of an entry of [`Sparse`], in bytes. Hash tables are about two thirds

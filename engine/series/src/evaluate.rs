@@ -144,7 +144,26 @@ pub fn finish_partial(
     // limit removes series, most series therefore need only their first few exemplars.
     let in_turn = matches!(query, MetricsExpr::Pipeline { .. })
         && (request.max_series == 0 || partial.len() <= request.max_series);
-    result::finish(function, &request.intervals, detail, partial, in_turn, answer)
+    result::finish(
+        function,
+        &request.intervals,
+        detail,
+        partial,
+        in_turn,
+        pruning_of(query),
+        answer,
+    )
+}
+
+/// Returns the stages that may prune the series of a query's only operand while they are made.
+fn pruning_of(query: &MetricsExpr) -> &[SecondStage] {
+    match query {
+        MetricsExpr::SecondStages { input, stages } => match **input {
+            MetricsExpr::Pipeline { .. } => stages::pruning(stages),
+            _ => pruning_of(input),
+        },
+        _ => &[],
+    }
 }
 
 /// Returns a partial answer to `query`, for progress. The whole answer comes from
@@ -238,6 +257,9 @@ fn evaluate(query: &MetricsExpr, operands: &mut Uses) -> Operand {
         },
     }
 }
+
+#[cfg(test)]
+mod high_cardinality;
 
 #[cfg(test)]
 mod tests {

@@ -23,7 +23,7 @@
 //! | [`codes`] | the distinct values of a field in a frame, as small numbers |
 //! | `groups` | the groups of `by (…)` in a frame, and the series of each |
 //! | [`grid`] | counting the spans of a frame by group and interval |
-//! | [`cells`], [`power_counts`] | the numbers that are kept per series and interval |
+//! | [`cells`], [`cell_list`], [`power_counts`] | the numbers that are kept per series and interval |
 //! | [`value_counts`] | the cells of `compare()`: the numbers of spans with each value of an attribute |
 //! | [`estimate`] | weights of sampled spans, variances and 95 % intervals |
 //! | [`weights`] | reading the weight of a span from its share, its tracestate or an attribute |
@@ -43,6 +43,7 @@
 pub mod batch;
 pub mod bucket_counts;
 pub mod cache;
+pub mod cell_list;
 pub mod cells;
 pub mod chosen;
 pub mod codes;

@@ -36,6 +36,9 @@ pub type Labels = Vec<KeyValue>;
 /// needs a reservation.
 const SPARE_BYTES: usize = 8 << 10;
 
+/// Series have dense cells, which are faster, until these take this much memory. Further ones are sparse.
+const DENSE_BYTES_MAX: usize = 2 << 20;
+
 /// Estimates the size of an exemplar's labels in bytes.
 fn candidate_bytes(candidate: &Candidate) -> usize {
     candidate.labels.iter().map(|label| size_of::<KeyValue>() + label.encoded_len()).sum()
@@ -119,6 +122,13 @@ pub struct Partial {
     memory: Reservation,
     /// Bytes that are reserved in advance.
     spare: usize,
+    /// The number of the first series, which were dense from the start, and their memory.
+    dense: usize,
+    dense_bytes: usize,
+    /// The sparse series whose cells were last lent for a change, and the memory of their list before.
+    lent: Option<(usize, usize)>,
+    /// By how much sparse lists have grown since their memory was last reserved.
+    unreserved: usize,
     exemplars: Exemplars,
 }
 
@@ -136,6 +146,10 @@ impl Partial {
             hasher,
             memory,
             spare: 0,
+            dense: 0,
+            dense_bytes: 0,
+            lent: None,
+            unreserved: 0,
             exemplars: Exemplars::default(),
         }
     }
@@ -180,6 +194,7 @@ impl Partial {
     /// Returns the position of a series, as [`place`](Self::place) does, for labels as an encoded
     /// `KeyValueList`. Cost: one look-up, and a copy of the labels for a new series.
     pub fn place_of_key(&mut self, key: &[u8]) -> Result<usize> {
+        self.reserve_growth(0)?;
         self.index();
         let hash = self.hasher.hash_one(key);
         if let Some(place) = self.known(hash, key) {
@@ -195,10 +210,15 @@ impl Partial {
     /// Adds a new series, but not to the index. [`Partial::index`] does that when the index is
     /// needed.
     fn push(&mut self, key: &[u8]) -> Result<usize> {
-        let cells = Cells::new(self.kind, self.intervals);
+        let is_sparse = self.dense_bytes >= DENSE_BYTES_MAX;
+        let cells = Cells::new(self.kind, self.intervals, is_sparse);
         self.hold(
             cells.memory_bytes() + key.len() + size_of::<(Box<[u8]>, Cells)>() + size_of::<usize>(),
         )?;
+        if !is_sparse {
+            self.dense += 1;
+            self.dense_bytes += cells.list_bytes();
+        }
         self.series.push((key.into(), cells));
         Ok(self.series.len() - 1)
     }
@@ -228,6 +248,7 @@ impl Partial {
         if self.has_weights() {
             return Ok(());
         }
+        self.reserve_growth(0)?;
         self.kind = self.kind.weighted();
         let count = self.series.len();
         for (_, cells) in &mut self.series {
@@ -297,10 +318,29 @@ impl Partial {
         self.series.is_empty()
     }
 
-    /// Returns the cells of a series.
+    /// Returns the cells of a series. If they are sparse, the memory of new cells is reserved when the
+    /// next series is looked up.
     #[inline]
     pub fn cells(&mut self, place: usize) -> &mut Cells {
+        if place >= self.dense {
+            self.note_growth();
+            self.lent = Some((place, self.series[place].1.list_bytes()));
+        }
         &mut self.series[place].1
+    }
+
+    fn note_growth(&mut self) {
+        if let Some((place, before)) = self.lent.take() {
+            self.unreserved += self.series[place].1.list_bytes().saturating_sub(before);
+        }
+    }
+
+    /// Reserves `bytes`, and the memory by which sparse lists have grown. Errors: `Exhausted`.
+    #[inline]
+    fn reserve_growth(&mut self, bytes: usize) -> Result<()> {
+        self.note_growth();
+        let bytes = bytes + std::mem::take(&mut self.unreserved);
+        hold_in_advance(&self.memory, &mut self.spare, bytes, self.series.len())
     }
 
     /// Returns the labels of a series. Errors: `Internal` if they cannot be decoded.
@@ -523,7 +563,7 @@ impl Partial {
                 grown = (cells[at].len() - known) * sparse_bytes::<Estimate>();
             }
         }
-        hold_in_advance(&self.memory, &mut self.spare, grown, self.series.len())
+        self.reserve_growth(grown)
     }
 
     /// Returns the series as a batch with the [`schema`](super::batch::schema) of partial series.
@@ -569,7 +609,7 @@ impl Partial {
         let is_by_bucket = self.kind == CellKind::SketchRows;
         let is_packed = may_pack && rows > LARGE_BATCH_ROWS;
         let histograms = |(_, cells): &(_, Cells)| match cells {
-            Cells::Buckets(cells) => cells.iter().filter(|it| !it.is_empty()).count(),
+            Cells::Buckets(cells) => cells.in_use().filter(|it| !it.is_empty()).count(),
             _ => 0,
         };
         let (rows, value_bytes) = if is_packed {
@@ -578,8 +618,11 @@ impl Partial {
             (if is_by_bucket { value_bytes / ENTRY_BYTES } else { rows }, value_bytes)
         };
         let row_bytes = if self.has_weights() { ROW_BYTES } else { PLAIN_ROW_BYTES };
-        held.grow(label_bytes + rows * row_bytes + value_bytes)
-            .map_err(|error| error.context("emitting the query's series"))?;
+        held.grow(label_bytes + rows * row_bytes + value_bytes).map_err(|error| {
+            let error = error.context("emitting the query's series");
+            // Sparse series take less memory than their batch, so they first fail here.
+            if self.len() > self.dense { too_many_series(error, self.len() - 1) } else { error }
+        })?;
         let within = |(_, candidate): &(Slot, &Candidate)| {
             intervals.contains(&(candidate.interval as usize))
         };

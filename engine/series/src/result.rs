@@ -15,7 +15,7 @@ use skein_spans::{
     TraceId,
     value::{Value, key_value},
 };
-use skein_traceql::{FieldRef, Intrinsic, MetricsFunction, OverTime};
+use skein_traceql::{FieldRef, Intrinsic, MetricsFunction, OverTime, SecondStage};
 
 use super::{
     cells::{BUCKETS, Cells, NumberCell, Sparse, bucket_of, in_order},
@@ -26,7 +26,7 @@ use super::{
     numbers::value_field,
     partial::{Labels, Partial, too_many_series},
     power_counts::PowerCounts,
-    sketch,
+    sketch, stages,
 };
 
 /// A series with its labels and one value per interval. NaN means that there is no point.
@@ -64,6 +64,9 @@ const NANOS: f64 = 1e9;
 /// The memory of one value of a series, once as computed and once in the answer.
 const VALUE_BYTES: usize = 24;
 
+/// Series are pruned when they take this much memory, and twice as much as the last pruning has left.
+const PRUNED_FROM_BYTES: usize = 4 << 20;
+
 /// Returns the memory of a series in the answer. `text_bytes` is the size of its labels.
 pub(crate) fn answer_bytes(values: usize, text_bytes: usize) -> usize {
     size_of::<Series>() + size_of::<TimeSeries>() + values * VALUE_BYTES + text_bytes
@@ -92,6 +95,7 @@ fn sorted_label_bytes(labels: &[KeyValue]) -> usize {
 /// series even if no span matches. If `in_turn` is true, the caller takes the exemplars of all
 /// series with the function [`in_turn`]. Then each series gets only as many exemplars as the answer
 /// can need. `memory` grows while the series are made: one series of `partial` can become hundreds.
+/// Meanwhile, points that the [`pruning`](stages::pruning) stages would remove may be dropped.
 ///
 /// Errors: `Internal` if labels cannot be decoded, `Exhausted`.
 pub fn finish(
@@ -100,6 +104,7 @@ pub fn finish(
     detail: &Detail,
     mut partial: Partial,
     in_turn: bool,
+    pruning: &[SecondStage],
     memory: &Reservation,
 ) -> Result<Vec<Series>> {
     let in_turn = in_turn && !matches!(function, MetricsFunction::Compare { .. });
@@ -122,10 +127,11 @@ pub fn finish(
     {
         all.push((
             vec![key_value("__name__", &Value::from(function.name()))],
-            Cells::new(detail.cell_kind(function), intervals.count()),
+            Cells::new(detail.cell_kind(function), intervals.count(), false),
         ));
     }
-    let mut series: Vec<Series> = Vec::with_capacity(all.len());
+    let mut series: Vec<Series> = Vec::new();
+    let (other_bytes, mut pruned_from) = (memory.bytes(), PRUNED_FROM_BYTES);
     for (place, (labels, cells)) in all.into_iter().enumerate() {
         // A query may name thousands of quantiles, so reserve for these before they are computed.
         let before = memory.bytes();
@@ -142,6 +148,12 @@ pub fn finish(
         own.retain(|series| series.values.iter().any(|value| !value.is_nan()));
         hold(own.iter().map(Series::answer_bytes).sum())?;
         series.append(&mut own);
+        if !pruning.is_empty() && memory.bytes().saturating_sub(other_bytes) >= pruned_from {
+            series = pruning.iter().fold(series, |series, stage| stages::apply(stage, series));
+            let bytes: usize = series.iter().map(Series::answer_bytes).sum();
+            memory.settle(other_bytes + bytes)?;
+            pruned_from = PRUNED_FROM_BYTES.max(2 * bytes);
+        }
     }
     Ok(series)
 }
@@ -222,7 +234,7 @@ impl Shape<'_> {
             // Only `compare()` has these cells, and its answer is made elsewhere.
             Cells::Values(_) => Vec::new(),
             Cells::WeightedCounts(cells) => {
-                let (totals, bounds) = self.totals(&cells);
+                let (totals, bounds) = self.totals(&cells.into_vec());
                 single_series(labels, totals.into_iter(), bounds)
             }
             Cells::Numbers(cells) => single_series(
@@ -230,7 +242,7 @@ impl Shape<'_> {
                 cells.iter().map(|cell| number(self.over_time(), cell) / self.scale()),
                 None,
             ),
-            Cells::WeightedNumbers(cells) => self.estimated_numbers(labels, &cells),
+            Cells::WeightedNumbers(cells) => self.estimated_numbers(labels, &cells.into_vec()),
             Cells::Buckets(cells) if self.quantiles().is_empty() => {
                 let count =
                     |bucket: usize| cells.iter().map(move |buckets| buckets.get(bucket) as f64);
@@ -255,7 +267,7 @@ impl Shape<'_> {
                 })
             }
             Cells::WeightedBuckets(cells) if self.quantiles().is_empty() => {
-                self.estimated_buckets(&labels, &cells)
+                self.estimated_buckets(&labels, &cells.into_vec())
             }
             Cells::WeightedBuckets(cells) => {
                 let weighted: Vec<Vec<(i32, Weight)>> = cells.iter().map(weights_of).collect();

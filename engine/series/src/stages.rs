@@ -23,6 +23,13 @@ pub fn apply(stage: &SecondStage, series: Vec<Series>) -> Vec<Series> {
     with_points(series)
 }
 
+/// Returns the first stages, as far as they may also be applied to any part of the series beforehand: a
+/// point that is not among the best of a part is not among the best of all.
+pub fn pruning(stages: &[SecondStage]) -> &[SecondStage] {
+    let first = stages.iter().position(|stage| !matches!(stage, SecondStage::Filter { .. }));
+    first.map_or(stages, |at| &stages[..=at])
+}
+
 /// Keeps the series that have points, and the exemplars whose points still exist.
 fn with_points(mut series: Vec<Series>) -> Vec<Series> {
     series.retain(|series| series.values.iter().any(|value| !value.is_nan()));

@@ -10,7 +10,7 @@ use skein_spans::{
 use super::*;
 use crate::{
     batch::moved,
-    cells::Sparse,
+    cell_list::CellList,
     estimate::{TraceSpans, Weight},
 };
 
@@ -70,43 +70,39 @@ fn filled(kind: CellKind) -> Partial {
 /// Adds other cells of the same kind and length, without a batch.
 fn merge(own: &mut Cells, other: &Cells) {
     match (own, other) {
-        (Cells::Counts(own), Cells::Counts(other)) => {
-            own.iter_mut().zip(other).for_each(|(own, other)| *own += other)
-        }
+        (Cells::Counts(own), Cells::Counts(other)) => pairs(own, other, |own, other| *own += other),
         (Cells::Numbers(own), Cells::Numbers(other)) => {
-            own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
+            pairs(own, other, |own, other| own.merge(other))
         }
-        (Cells::Buckets(own), Cells::Buckets(other)) => {
-            for (own, other) in own.iter_mut().zip(other) {
-                other.in_order().for_each(|(key, count)| _ = own.add(key as usize, count));
-            }
-        }
-        (Cells::Sketches(own), Cells::Sketches(other)) => {
-            for (own, other) in own.iter_mut().zip(other) {
-                other.in_order().for_each(|(key, count)| _ = own.add(key, count));
-            }
-        }
+        (Cells::Buckets(own), Cells::Buckets(other)) => pairs(own, other, |own, other| {
+            other.in_order().for_each(|(key, count)| _ = own.add(key as usize, count))
+        }),
+        (Cells::Sketches(own), Cells::Sketches(other)) => pairs(own, other, |own, other| {
+            other.in_order().for_each(|(key, count)| _ = own.add(key, count))
+        }),
         (Cells::WeightedCounts(own), Cells::WeightedCounts(other)) => {
-            own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
+            pairs(own, other, |own, other| own.merge(other))
         }
         (Cells::WeightedNumbers(own), Cells::WeightedNumbers(other)) => {
-            own.iter_mut().zip(other).for_each(|(own, other)| own.merge(other))
+            pairs(own, other, |own, other| own.merge(other))
         }
         (Cells::WeightedBuckets(own), Cells::WeightedBuckets(other)) => {
-            merge_sparse(own, other, Estimate::merge)
+            pairs(own, other, |own, other| {
+                other
+                    .iter()
+                    .for_each(|(&bucket, content)| own.entry(bucket).or_default().merge(content))
+            })
         }
         _ => panic!("cells of different kinds"),
     }
 }
 
-fn merge_sparse<T: Default>(
-    own: &mut [Sparse<T>],
-    other: &[Sparse<T>],
+fn pairs<T: Default + Clone>(
+    own: &mut CellList<T>,
+    other: &CellList<T>,
     merge: impl Fn(&mut T, &T),
 ) {
-    for (own, other) in own.iter_mut().zip(other) {
-        other.iter().for_each(|(&bucket, content)| merge(own.entry(bucket).or_default(), content));
-    }
+    other.iter().enumerate().for_each(|(at, other)| merge(&mut own[at], other));
 }
 
 #[test]
@@ -158,7 +154,7 @@ fn series_survive_the_batch_and_add_up() {
         found.into_series().unwrap().into_iter().map(|(_, cells)| cells).collect();
     assert_eq!(
         counts,
-        [Cells::Counts(vec![0, 5]), Cells::Counts(vec![0, 5])],
+        [Cells::Counts(vec![0, 5].into()), Cells::Counts(vec![0, 5].into())],
         "a and b in the last interval; the first is left out"
     );
     assert!(
@@ -241,8 +237,8 @@ fn large_histograms_are_packed_in_a_process_and_divided_between_processes() {
     let (mut all, mut packed, mut divided) = (new(), new(), new());
     let place = all.place(Vec::new()).unwrap();
     let Cells::Buckets(cells) = all.cells(place) else { panic!("other cells") };
-    for (cell, count) in cells.iter_mut().zip(1..) {
-        (22..27).for_each(|bucket| _ = cell.add(bucket, count));
+    for (at, count) in (0..INTERVALS).zip(1..) {
+        (22..27).for_each(|bucket| _ = cells[at].add(bucket, count));
     }
     let batch = all.to_batch().unwrap();
     assert_eq!(batch.num_rows(), INTERVALS);
