@@ -490,7 +490,8 @@ impl QueryService for Engine {
     ) -> Result<TagValues> {
         skein_traceql::parse_identifier(&request.tag)?;
         let sources = self.core.tag_sources(tenant, request.window).await?;
-        self.values_over(tenant, sources, &request, progress).await
+        let values = self.values_over(tenant, sources, &request, progress).await?;
+        Ok(united_values(vec![values], request.limits))
     }
 }
 

@@ -9,10 +9,12 @@
 //! |---|---|
 //! | [`engine`] | blocks, live spans and caches of one process, and queries over them |
 //! | [`tags`] | names and values of attributes |
+//! | [`found`] | the names or values of a request, and which of them a cut list keeps |
 //! | [`trace`] | one trace, whole or filtered |
 //! | [`tail`] | the matches of a search while spans arrive |
 
 pub mod engine;
+pub mod found;
 pub mod tags;
 pub mod tail;
 pub mod trace;

@@ -5,7 +5,11 @@
 //! reads the row groups in the window, newest first, or only their dictionaries. Tables and
 //! dictionaries are not used where they include hidden traces.
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
 
 use arrow::{
     array::{Array, AsArray, StringArray},
@@ -13,12 +17,7 @@ use arrow::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use hashbrown::HashSet;
-use skein_base::{
-    error::Result,
-    memory::{Pool, Reservation},
-    stop,
-    time::Window,
-};
+use skein_base::{error::Result, memory::Pool, stop, time::Window};
 use skein_blocks::{native::index::RowGroup, open_block::OpenBlock};
 use skein_catalog::hidden::HiddenTraces;
 use skein_eval::{
@@ -28,7 +27,7 @@ use skein_eval::{
     vector::Vector,
 };
 use skein_proto::tempo::TagValue;
-use skein_query::{ScanStats, ValueLimits};
+use skein_query::ScanStats;
 use skein_source::{
     SourceRef,
     hidden::hidden_rows,
@@ -42,12 +41,13 @@ use skein_spans::{
     schema::{Column, EventColumn, NestedScope},
     value::{Value, value_of_any},
 };
-use skein_summary::names::{
-    EVENT, Entry, FIELD_VALUES_MAX, INSTRUMENTATION, LINK, RESOURCE, SPAN, visit_names,
-};
+use skein_summary::names::{EVENT, INSTRUMENTATION, LINK, RESOURCE, SPAN, visit_names};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Static};
 
+use super::found::{Found, Origin};
 use crate::plan::{optimize::filter_terms, read_ahead::ReadAhead, scan::depth_for};
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A function that is called after each row group with everything found so far. If it returns a
 /// future, progress is being sent, and reading pauses until the client has taken it.
@@ -72,7 +72,7 @@ pub struct Lookup<'a> {
 }
 
 impl Lookup<'_> {
-    /// Adds the names or values of `sources` to `found`, until it [has enough](Found::has_enough).
+    /// Adds the names or values of `sources` to `found`, until it [has enough](Found::has_read_enough).
     /// Cost: names with a filter read which rows have each attribute, in row groups with a match. Errors:
     /// those of the sources, `Exhausted`.
     pub async fn read(
@@ -106,15 +106,17 @@ impl Lookup<'_> {
             window,
             pool: self.pool.clone(),
         });
-        let reading = move |unit| {
+        let reading = move |unit: ScanUnit| {
             let read = read.clone();
-            async move { read.run(unit).await }.boxed()
+            async move { read.run(unit).await.map(|(group, stats)| (unit.newest, group, stats)) }
+                .boxed()
         };
         let mut groups = ReadAhead::new(units, depth, self.pool.clone(), reading);
-        while !found.has_enough()
-            && let Some((group, read)) = groups.next().await?
+        while !found.has_read_enough()
+            && let Some((newest, group, read)) = groups.next().await?
         {
             self.metrics.add(&read);
+            found.set_origin(Origin { unix_second: newest / NANOS_PER_SECOND, is_read: true });
             match (group, self.field) {
                 (Read::Rows(frame, rows, _), Some(field)) => {
                     note_values(found, field, &frame, &rows)?
@@ -124,7 +126,7 @@ impl Lookup<'_> {
                     note_names(found, &frame, &rows)?
                 }
                 (Read::Texts(texts), _) => {
-                    texts.iter().flatten().for_each(|it| found.note_text(it))
+                    texts.iter().flatten().for_each(|it| found.note_text(it, 1))
                 }
                 (Read::Nothing, _) => {}
             }
@@ -153,7 +155,10 @@ impl Lookup<'_> {
         // If a source lies completely in the window, its tables of resources and scopes have all its
         // values.
         let values = table_values(source, field).filter(|_| lies_in(source.row_groups(), window));
-        values.inspect(|values| values.iter().for_each(|value| found.note(value))).is_some()
+        let newest =
+            source.row_groups().iter().map(|group| group.trace_start_max).max().unwrap_or(0);
+        found.set_origin(Origin { unix_second: newest / NANOS_PER_SECOND, is_read: true });
+        values.inspect(|values| values.iter().for_each(|value| found.note(value, 1))).is_some()
     }
 }
 
@@ -338,7 +343,7 @@ fn note_values(
             if matches!(field, FieldRef::Intrinsic(Intrinsic::RootName | Intrinsic::RootService))
                 && has_null(&vector, rows)
             {
-                found.note(&Value::from(""));
+                found.note(&Value::from(""), 1);
             }
         }
         level => {
@@ -346,94 +351,10 @@ fn note_values(
                 frame.bindings(rows, level == FieldLevel::Event, level == FieldLevel::Link)?;
             let chosen =
                 if level == FieldLevel::Event { &bindings.events } else { &bindings.links };
-            chosen.iter().flatten().for_each(|at| found.note(&vector.get(at as usize)));
+            chosen.iter().flatten().for_each(|at| found.note(&vector.get(at as usize), 1));
         }
     }
     Ok(())
-}
-
-/// The most entries of `known_texts` in [`Found`]. Among more distinct texts, few repeat.
-const KNOWN_TEXTS_MAX: usize = 4096;
-
-/// Values that are larger together are not few, whatever their number.
-const FEW_VALUES_BYTES_MAX: usize = 4 << 20;
-
-/// Distinct names or values, and the memory that they take until they are sent.
-pub struct Found {
-    entries: BTreeSet<Entry>,
-    /// Some of the texts in `entries`. Most texts recur in each row group, and this finds them
-    /// without a copy.
-    known_texts: HashSet<Box<str>>,
-    text_bytes: usize,
-    limits: ValueLimits,
-    bytes: usize,
-    held: Reservation,
-}
-
-impl Found {
-    /// Returns an empty set, whose memory is reserved in `pool`.
-    pub fn new(limits: ValueLimits, pool: &Pool) -> Self {
-        Self {
-            entries: BTreeSet::new(),
-            known_texts: HashSet::new(),
-            text_bytes: 0,
-            limits,
-            bytes: 0,
-            held: Reservation::new("distinct values", pool),
-        }
-    }
-
-    /// Adds a name or a value. Its memory counts from the next [`reserve`](Self::reserve) on.
-    pub fn add(&mut self, entry: Entry) {
-        let text_bytes = entry.1.len();
-        if self.entries.insert(entry) {
-            self.text_bytes += text_bytes;
-            self.bytes += size_of::<Entry>() + size_of::<TagValue>() + text_bytes;
-        }
-    }
-
-    /// Reserves the memory of all entries. Errors: `Exhausted`.
-    pub fn reserve(&self) -> Result<()> {
-        self.held.settle(self.bytes)
-    }
-
-    /// Returns all entries, sorted.
-    pub fn entries(&self) -> &BTreeSet<Entry> {
-        &self.entries
-    }
-
-    /// Returns all entries, sorted.
-    pub fn into_entries(self) -> BTreeSet<Entry> {
-        self.entries
-    }
-
-    /// Returns true if the caller will cut the answer anyway, so that reading may stop. A field with
-    /// few values is always read to the end: then the cut keeps the same values each time.
-    pub fn has_enough(&self) -> bool {
-        let count = self.entries.len();
-        (count > FIELD_VALUES_MAX || self.text_bytes > FEW_VALUES_BYTES_MAX)
-            && (self.limits.count_max.is_some_and(|most| count > most)
-                || self.limits.bytes_max.is_some_and(|most| self.text_bytes > most))
-    }
-
-    fn note(&mut self, value: &Value) {
-        match value {
-            Value::Nil => {}
-            Value::Array(values) => values.iter().for_each(|value| self.note(value)),
-            value => self.add((value.type_name(), value.to_string())),
-        }
-    }
-
-    fn note_text(&mut self, text: &str) {
-        if self.known_texts.contains(text) {
-            return;
-        }
-        self.note(&Value::from(text));
-        if self.known_texts.len() < KNOWN_TEXTS_MAX {
-            self.known_texts.insert(text.into());
-            self.bytes += size_of::<Box<str>>() + text.len();
-        }
-    }
 }
 
 /// Returns the values of a resource or scope attribute, which need no row to be read. Returns None
@@ -510,26 +431,25 @@ fn note_distinct(found: &mut Found, vector: &Vector, rows: &BooleanBuffer) {
             }
         }
         Vector::Indexed(keys, values) => {
-            let used: BTreeSet<i32> = rows
-                .set_indices()
+            let mut used: BTreeMap<i32, u64> = BTreeMap::new();
+            rows.set_indices()
                 .filter(|&row| keys.is_valid(row))
-                .map(|row| keys.value(row))
-                .collect();
-            used.into_iter().for_each(|key| found.note(&values[key as usize]));
+                .for_each(|row| *used.entry(keys.value(row)).or_default() += 1);
+            used.into_iter().for_each(|(key, rows)| found.note(&values[key as usize], rows));
         }
         Vector::Typed(Typed::Text(Texts::Dictionary(dictionary, values)))
         | Vector::Text(Texts::Dictionary(dictionary, values), _) => {
-            let mut used = vec![false; values.len()];
+            let mut used = vec![0_u32; values.len()];
             let keys = dictionary.keys();
             rows.set_indices()
                 .filter(|&row| keys.is_valid(row))
-                .for_each(|row| used[keys.value(row) as usize] = true);
+                .for_each(|row| used[keys.value(row) as usize] += 1);
             used.iter()
                 .enumerate()
-                .filter(|(_, used)| **used)
-                .for_each(|(key, _)| found.note_text(values.value(key)));
+                .filter(|(_, rows)| **rows > 0)
+                .for_each(|(key, &rows)| found.note_text(values.value(key), rows.into()));
         }
-        vector => rows.set_indices().for_each(|row| found.note(&vector.get(row))),
+        vector => rows.set_indices().for_each(|row| found.note(&vector.get(row), 1)),
     }
 }
 

@@ -153,7 +153,7 @@ impl TagLister<'_> {
             ..Asked::new(tenant, &request.filter, request.window)
         };
         let stored = self.stored(tenant, &asked, &recent, Listed::into_values, progress).await?;
-        Ok(live.into_iter().chain(stored).fold(TagValues::default(), united_values))
+        Ok(united_values(live.into_iter().chain(stored).collect(), request.limits))
     }
 
     /// Asks the ingesters, and names the deletions that hide traces. The view is refreshed only after

@@ -139,7 +139,7 @@ impl<'a> Inquiry<'a> {
             let request = request.clone();
             async move { queries.tag_values(&tenant, request, None).await }
         };
-        let mut values = merge::tags::values(self.ask(values).await?).values;
+        let mut values = merge::tags::values(self.ask(values).await?, request.limits).values;
         let (found, mut bytes_left) = (values.len(), VALUE_BYTES_MAX);
         merge::tags::cut(&mut values, VALUES_MAX, &mut bytes_left, |value| value.value.len());
         let is_cut = values.len() < found;

@@ -34,13 +34,13 @@ pub(super) struct Operation {
 /// blocks.
 pub(super) async fn services(frontend: &Frontend, tenants: &Tenants) -> Result<Names<String>> {
     let bytes_max = frontend.tag_bytes_max(tenants);
+    let limits = ValueLimits { count_max: None, bytes_max: Some(bytes_max) };
     let ask = |tenant: TenantId| async move {
-        let limits = ValueLimits { count_max: None, bytes_max: Some(bytes_max) };
         let tag = "resource.service.name".to_owned();
         let request = TagValuesRequest { tag, filter: None, window: None, limits };
         frontend.queries.tag_values(&tenant, request, None).await
     };
-    let values = merge::tags::values(frontend.for_each_tenant(tenants, ask).await?).values;
+    let values = merge::tags::values(frontend.for_each_tenant(tenants, ask).await?, limits).values;
     let texts = values.into_iter().filter(|it| it.r#type == "string" && !it.value.is_empty());
     Ok(sorted_and_cut(texts.map(|it| it.value).collect(), bytes_max, String::len))
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_proto::tempo::TagValue;
-use skein_query::{TagNames, TagScope, TagValues};
+use skein_engine::service::engine::united_values;
+use skein_query::{TagNames, TagScope, TagValues, ValueLimits};
 
 /// Joins names by scope. They are sorted, and each occurs once.
 pub(crate) fn names(results: Vec<TagNames>) -> TagNames {
@@ -23,25 +23,10 @@ pub(crate) fn names(results: Vec<TagNames>) -> TagNames {
     merged
 }
 
-/// Joins values. They are sorted by type and value, and each occurs once. A single result keeps its
-/// order.
-pub(crate) fn values(mut results: Vec<TagValues>) -> TagValues {
-    if results.len() == 1 {
-        return results.remove(0);
-    }
-    let mut merged = TagValues::default();
-    let mut values: BTreeMap<(String, String), TagValue> = BTreeMap::new();
-    for result in results {
-        merged.stats = merged.stats.plus(&result.stats);
-        values.extend(
-            result
-                .values
-                .into_iter()
-                .map(|value| ((value.r#type.clone(), value.value.clone()), value)),
-        );
-    }
-    merged.values = values.into_values().collect();
-    merged
+/// Joins values, so that each occurs once. They are sorted by type and value unless they exceed `limits`:
+/// then those that a cut should keep come first.
+pub(crate) fn values(mut results: Vec<TagValues>, limits: ValueLimits) -> TagValues {
+    if results.len() == 1 { results.remove(0) } else { united_values(results, limits) }
 }
 
 /// Keeps the first `count_max` items as long as they fit into `bytes_left`, which is reduced by
@@ -69,6 +54,8 @@ pub(crate) fn cut<T>(
 
 #[cfg(test)]
 mod tests {
+    use skein_proto::tempo::TagValue;
+
     use super::*;
 
     #[test]
@@ -106,10 +93,13 @@ mod tests {
                 .collect(),
             ..Default::default()
         };
-        let merged = values(vec![
-            result(&[("string", "1"), ("string", "b")]),
-            result(&[("string", "b"), ("int", "1")]),
-        ]);
+        let merged = values(
+            vec![
+                result(&[("string", "1"), ("string", "b")]),
+                result(&[("string", "b"), ("int", "1")]),
+            ],
+            ValueLimits::default(),
+        );
         assert_eq!(merged.values, result(&[("int", "1"), ("string", "1"), ("string", "b")]).values);
     }
 

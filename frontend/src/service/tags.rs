@@ -1,6 +1,6 @@
 //! Names and values of attributes: the questions behind `/api/search/tags` and `/api/search/tag`.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use skein_base::{
     clock::nanos,
@@ -196,6 +196,7 @@ impl Frontend {
         let (limit, mut bytes_left) = (input.limit as usize, self.tag_bytes_max(tenants));
         let mut values = self.values_of_first(tenants, readings, input, client).await?;
         merge::tags::cut(&mut values.values, limit, &mut bytes_left, |value| value.value.len());
+        values.values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));
         Ok(values)
     }
 
@@ -229,7 +230,7 @@ impl Frontend {
                         async move { self.queries.tag_values(&tenant, request, progress.as_ref()).await }
                     })
                     .await?;
-                let mut found = merge::tags::values(results);
+                let mut found = merge::tags::values(results, limits);
                 // In JSON, the empty text would be an entry without a value. Tempo sends it.
                 found.values.retain(|value| self.settings.tempo_parity || !value.value.is_empty());
                 let has_blocks = found.stats.blocks > 0;
@@ -267,9 +268,10 @@ impl Frontend {
             self.tag_windows(tenants, input.times)?;
             (fixed.iter().map(|value| value.to_string()).collect::<Vec<_>>(), ScanStats::default())
         };
-        values.sort_unstable();
-        values.dedup();
+        let mut known = HashSet::new();
+        values.retain(|value| known.insert(value.clone()));
         merge::tags::cut(&mut values, limit, &mut bytes_left, String::len);
+        values.sort_unstable();
         Ok((
             tempo::SearchTagValuesResponse {
                 tag_values: values,

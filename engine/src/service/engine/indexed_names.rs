@@ -35,7 +35,10 @@ use super::{
     names::{Asked, totals},
     sources::Core,
 };
-use crate::{plan::required::required_by, service::tags::Found};
+use crate::{
+    plan::required::required_by,
+    service::found::{Found, Origin},
+};
 
 /// The blocks of the first scan batch. Each further one has twice as many, up to
 /// [`SCAN_BATCH_BLOCKS_MAX`].
@@ -172,6 +175,7 @@ impl<'a> IndexedNames<'a> {
             let (mut opened, mut waiting) =
                 (stream::iter(reading).buffered(SECTIONS_AT_ONCE), Vec::new());
             while let Some(mut open) = opened.try_next().await? {
+                found.set_origin(origin_of(open.segment));
                 std::mem::take(&mut open.listing.certain).into_iter().for_each(|it| found.add(it));
                 found.reserve()?;
                 waiting.push(open);
@@ -204,7 +208,7 @@ impl<'a> IndexedNames<'a> {
         found: &mut Found,
     ) -> Result<Option<Vec<Arc<BlockMeta>>>> {
         let lacking = |open: &mut OpenSegment<'_>, found: &Found| {
-            open.listing.serials_to_read(|entry| found.entries().contains(entry))
+            open.listing.serials_to_read(|entry| found.contains(entry))
         };
         // Each round returns, or takes index segments out of `waiting`.
         while !found.has_enough() {
@@ -226,6 +230,7 @@ impl<'a> IndexedNames<'a> {
                 next.iter().map(|it| self.values_and_blocks_of(it.segment).boxed()).collect();
             let lists = try_join_all(listing).await?;
             for (open, (values, blocks)) in next.iter_mut().zip(lists) {
+                found.set_origin(origin_of(open.segment));
                 values.into_iter().for_each(|value| found.add(value));
                 open.blocks = blocks;
             }
@@ -303,6 +308,16 @@ impl<'a> IndexedNames<'a> {
         });
         Ok(blocks.cloned().collect())
     }
+}
+
+/// Dates the entries of an index segment by its end: if it cannot list all, it lists the newest. The last
+/// arrival comes first, because the clock of a single span may be far ahead.
+fn origin_of(segment: &IndexSegment) -> Origin {
+    let seconds = segment.times.hull().unwrap_or_default();
+    let arrival = segment.last_arrival_unix_nano / 1_000_000_000;
+    let unix_second =
+        if seconds.contains(&arrival) { arrival } else { seconds.end.saturating_sub(1) };
+    Origin { unix_second, is_read: false }
 }
 
 /// Returns false if blocks whose spans lie in the seconds `times` cannot add to the answer.

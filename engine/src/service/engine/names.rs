@@ -24,7 +24,10 @@ use skein_traceql::{FieldExpr, FieldRef};
 use super::{Engine, indexed_names::IndexedNames, sources::PlainSources};
 use crate::{
     plan::run_metrics::row_groups_of,
-    service::tags::{self, Found, Lookup},
+    service::{
+        found::{Found, united},
+        tags::{self, Lookup},
+    },
 };
 
 /// The scopes of the API, each with its name in an [`Entry`].
@@ -57,8 +60,8 @@ impl Engine {
         Ok(reading.into_names(request.scope))
     }
 
-    /// Returns the values of an attribute in `sources` of a tenant. Errors: those of the sources and
-    /// of the index segments, `Exhausted`, and `Invalid` if the tag is not an identifier.
+    /// Returns the values of an attribute in `sources` of a tenant, for [`united_values`]. Errors: those of
+    /// the sources and of the index segments, `Exhausted`, and `Invalid` if the tag is not an identifier.
     pub(super) async fn values_over(
         &self,
         tenant: &TenantId,
@@ -97,8 +100,8 @@ impl Engine {
         Ok(reading.into_names(request.scope))
     }
 
-    /// Returns the values of an attribute in `sources`. Errors: those of the sources, `Exhausted`,
-    /// and `Invalid` if the tag is not an identifier.
+    /// Returns the values of an attribute in `sources`, for [`united_values`]. Errors: those of the
+    /// sources, `Exhausted`, and `Invalid` if the tag is not an identifier.
     pub(super) async fn values_in(
         &self,
         sources: &[SourceRef],
@@ -258,7 +261,7 @@ impl<'a> Reading<'a> {
     }
 
     fn into_values(self) -> TagValues {
-        listed_values(self.found.into_entries(), self.metrics.snapshot().plus(&self.blocks))
+        listed_values(self.found.into_ranked(), self.metrics.snapshot().plus(&self.blocks))
     }
 }
 
@@ -272,7 +275,7 @@ fn listed_names(entries: BTreeSet<Entry>, only: Option<TagScope>, stats: ScanSta
     TagNames { scopes: scopes.filter(|(_, names)| !names.is_empty()).collect(), stats }
 }
 
-fn listed_values(entries: BTreeSet<Entry>, stats: ScanStats) -> TagValues {
+fn listed_values(entries: impl IntoIterator<Item = Entry>, stats: ScanStats) -> TagValues {
     let value = |(kind, value): Entry| TagValue { r#type: kind.to_owned(), value };
     TagValues { values: entries.into_iter().map(value).collect(), stats }
 }
@@ -287,13 +290,13 @@ pub fn united_names(one: TagNames, other: TagNames) -> TagNames {
     TagNames { scopes: scopes.collect(), stats: one.stats.plus(&other.stats) }
 }
 
-/// Returns the values of two answers about different sources.
-pub fn united_values(one: TagValues, other: TagValues) -> TagValues {
-    let mut values = one.values;
-    values.extend(other.values);
-    values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));
-    values.dedup();
-    TagValues { values, stats: one.stats.plus(&other.stats) }
+/// Returns the values of answers about different sources, each of which has the most frequent and the most
+/// recent values first. The result is sorted unless it exceeds `limits`. Then it keeps this order, and the
+/// caller sorts it after the cut.
+pub fn united_values(answers: Vec<TagValues>, limits: ValueLimits) -> TagValues {
+    let stats = answers.iter().fold(ScanStats::default(), |all, answer| all.plus(&answer.stats));
+    let lists = answers.into_iter().map(|answer| answer.values).collect();
+    TagValues { values: united(lists, limits), stats }
 }
 
 /// Returns the figures of blocks that are part of an answer although they were not opened.
@@ -339,7 +342,7 @@ impl Reporter {
             return None;
         }
         // The frontend removes the empty text from the whole answer.
-        let new = found.entries().difference(&self.reported).filter(|(_, text)| !text.is_empty());
+        let new = found.entries().filter(|it| !it.1.is_empty() && !self.reported.contains(*it));
         let new: BTreeSet<Entry> = new.cloned().collect();
         self.reported.extend(new.iter().cloned());
         Some((self.send)(new, stats, row_groups))

@@ -111,34 +111,41 @@ impl Deref for Catalogs {
 }
 
 impl Catalogs {
-    /// Indexes all blocks, and merges all index segments but the last.
-    async fn new() -> Self {
-        let mut world = Self {
+    fn empty() -> Self {
+        Self {
             world: World::default(),
             plain: new_catalog(),
             manifest: Manifest::empty(),
             blocks: Vec::new(),
             random: StdRng::seed_from_u64(seed("settled names")),
-        };
-        world.add_blocks(BLOCKS).await;
-        let ids: Vec<BlockId> = world.blocks.iter().map(|block| block.id).collect();
-        for blocks in ids.chunks(BLOCKS_PER_INDEXING).map(<[_]>::to_vec) {
-            world
-                .run(Work::Index {
-                    blocks,
-                    needs_rollup: false,
-                    block_bytes_max: None,
-                    window_nanos: SECOND,
-                    merges_small: false,
-                    deletions: Vec::new(),
-                })
-                .await;
         }
+    }
+
+    /// Indexes all blocks, and merges all index segments but the last.
+    async fn new() -> Self {
+        let mut world = Self::empty();
+        world.add_blocks(BLOCKS).await;
+        world.index(BLOCKS_PER_INDEXING).await;
         let mut segments: Vec<BlockId> =
             world.manifest.segments.iter().map(|segment| segment.id).collect();
         segments.pop();
         world.run(Work::SegmentMerge { segments, deletions: Vec::new() }).await;
         world
+    }
+
+    async fn index(&mut self, blocks_per_job: usize) {
+        let ids: Vec<BlockId> = self.blocks.iter().map(|block| block.id).collect();
+        for blocks in ids.chunks(blocks_per_job).map(<[_]>::to_vec) {
+            self.run(Work::Index {
+                blocks,
+                needs_rollup: false,
+                block_bytes_max: None,
+                window_nanos: SECOND,
+                merges_small: false,
+                deletions: Vec::new(),
+            })
+            .await;
+        }
     }
 
     async fn run(&mut self, work: Work) {
@@ -312,6 +319,36 @@ async fn reading_stops_when_the_caller_would_cut_the_values() {
         let (values, opened) = world.cost(TagValuesRequest { limits, ..of("span.id") }).await;
         assert!(values > 2048 && values < all && opened == 0, "{values} values of {opened} blocks");
     }
+}
+
+#[tokio::test]
+async fn a_cut_list_keeps_the_frequent_and_the_recent_values() {
+    let mut world = Catalogs::empty();
+    // Each block has 300 new values, and three that all blocks have. All sort after the older ones.
+    let spans = |block: u32| {
+        let rare = (0..300).map(move |number| format!("{block:02}/{number}"));
+        let all = rare.chain((0..30).map(|number| format!("z{}", number % 3)));
+        all.map(|value| vec![pair("route", text(value))]).collect::<Vec<_>>()
+    };
+    let kept = async |world: &Catalogs, limit: usize, newest: &str| {
+        let limits = ValueLimits { count_max: Some(limit), bytes_max: None };
+        let (engine, request) =
+            (world.engine(&world.catalog), TagValuesRequest { limits, ..of("span.route") });
+        let values = engine.tag_values(&tenant(), request, None).await.unwrap().values;
+        ["z", newest]
+            .map(|prefix| values[..limit].iter().filter(|it| it.value.starts_with(prefix)).count())
+    };
+    for block in 0..10 {
+        world.add_block(spans(block)).await;
+    }
+    assert_eq!(kept(&world, 700, "09/").await, [3, 300], "unindexed");
+    world.index(1).await;
+    assert_eq!(kept(&world, 700, "09/").await, [3, 300], "indexed");
+    let segments = world.manifest.segments.iter().map(|segment| segment.id).collect();
+    world.run(Work::SegmentMerge { segments, deletions: Vec::new() }).await;
+    assert_eq!(kept(&world, 2_500, "09/").await, [3, 300], "merged");
+    world.add_block(spans(10)).await;
+    assert_eq!(kept(&world, 700, "10/").await, [3, 300], "merged and unindexed");
 }
 
 #[tokio::test]
