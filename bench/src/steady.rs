@@ -4,6 +4,8 @@
 //! and one user's traces are deleted. Unlike in `cluster`, the CPU time of idle processes counts,
 //! because the result is for capacity planning.
 
+mod tenants;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -13,19 +15,15 @@ use std::{
 };
 
 use clap::{Args, value_parser};
+use futures::future::try_join_all;
 use serde_json::{Value, json};
 use skein_base::{
     clock::{Clock, Stopwatch, SystemClock},
     error::{Error, Result},
 };
-use skein_cli::{
-    child,
-    http::Api,
-    load,
-    otlp::{Compression, Protocol, Sender},
-    output, table,
-};
+use skein_cli::{child, http::Api, output, table};
 
+use self::tenants::Tenants;
 use super::{
     SECOND,
     cluster::{Cluster, role_of},
@@ -34,7 +32,6 @@ use super::{
     make_folder, parse_latency,
 };
 
-const CONNECTIONS: usize = 48;
 const REFRESH: Duration = Duration::from_secs(30);
 const RANGE: &str = "/api/metrics/query_range";
 /// The path and the query of each panel of the dashboard.
@@ -52,6 +49,7 @@ const RULES: &str = "groups:
       - {alert: Errors, expr: '{ status = error } | rate() by (resource.service.name) > 100'}
       - {alert: Slow, expr: '{ kind = server } | quantile_over_time(duration, .99) by (resource.service.name) > 5'}
 ";
+const RULE_FAILURES: &str = "skein_rule_evaluation_failures_total";
 const DELETED: &str = r#"{ span.user.id = "u-0000700" }"#;
 
 /// Arguments of `skein bench steady`.
@@ -71,6 +69,12 @@ pub(super) struct Arguments {
     /// Downsample blocks of this age to their errors and 5 % of the other traces.
     #[arg(long, value_name = "TIME", default_value = "12m", value_parser = parse_latency)]
     retention: Duration,
+    /// Divide the requests among this many tenants by Zipf's law. Each tenant has the rules.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100_000))]
+    tenants: u32,
+    /// This many users refresh the dashboard at the same time, each in the next tenant.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=1_000))]
+    users: u32,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -89,7 +93,8 @@ async fn measure(arguments: &Arguments, dir: &Path) -> Result<Value> {
     let payloads = Input::Files(files.to_vec()).payloads()?;
     let spans = payloads.map(|it| it.map(|it| it.span_count())).sum::<Result<u64>>()?;
     let round_seconds = spans as f64 / arguments.rate as f64;
-    let cluster = Cluster::start(dir, [1, 2, 1], &configure(arguments, dir)?)?;
+    let tenants = Tenants::new(arguments.tenants);
+    let cluster = Cluster::start(dir, [1, 2, 1], &configure(arguments, &tenants, dir)?)?;
     let system = &cluster.system;
     let rounds = rounds::Arguments {
         rounds: arguments.rounds,
@@ -99,16 +104,16 @@ async fn measure(arguments: &Arguments, dir: &Path) -> Result<Value> {
         late: 0.01,
     };
     let payloads = Input::new(files, &rounds)?.payloads()?;
-    let sender = Sender::new(&system.spans, Some(Protocol::Http), None, Compression::None)?;
-    let api = Api::new(&system.queries, None)?;
+    let api = Api::new(&system.queries, tenants.id(0))?;
+    let users =
+        (0..arguments.users as usize).map(|user| Api::new(&system.queries, tenants.id(user)));
+    let users: Vec<Api> = users.collect::<Result<_>>()?;
     let duration = Duration::from_secs_f64(round_seconds * f64::from(arguments.rounds));
 
     let before = system.cpu_micros()?;
-    let sending = async {
-        load::send(&sender, payloads, CONNECTIONS, Some(arguments.rate), None, &|_| {}).await
-    };
-    let (sent, queries, ()) =
-        futures::try_join!(sending, refresh(&api, duration), delete(&api, duration / 2))?;
+    let sending = tenants.send(&system.spans, payloads, arguments.rate);
+    let refreshing = try_join_all(users.iter().map(|user| refresh(user, duration)));
+    let (sent, queries, ()) = futures::try_join!(sending, refreshing, delete(&api, duration / 2))?;
     let (mut roles, mut peak) = (BTreeMap::<&str, f64>::new(), 0_u64);
     for ((name, pid), before) in system.processes.iter().zip(before) {
         let used = child::cpu_micros(*pid)? - before;
@@ -119,9 +124,10 @@ async fn measure(arguments: &Arguments, dir: &Path) -> Result<Value> {
     let compaction_per_ingest = cost("compactor") / (cost("distributor") + cost("ingester"));
     Ok(json!({
         "spans": sent.spans,
-        "spans_per_second": (sent.spans as f64 / sent.elapsed.as_secs_f64()) as u64,
+        "spans_per_second": (sent.spans as f64 / sent.seconds) as u64,
         "retries": sent.retries,
-        "queries": queries,
+        "queries": queries.iter().sum::<usize>(),
+        "failed_rule_evaluations": failed_evaluations(&api).await?,
         "peak_resident_bytes": peak,
         "cpu_micros_per_span": roles,
         "compaction_per_ingest": compaction_per_ingest,
@@ -129,11 +135,14 @@ async fn measure(arguments: &Arguments, dir: &Path) -> Result<Value> {
 }
 
 /// Writes the rules, and returns the configuration of all processes.
-fn configure(arguments: &Arguments, dir: &Path) -> Result<String> {
+fn configure(arguments: &Arguments, tenants: &Tenants, dir: &Path) -> Result<String> {
     let rules = dir.join("rules");
-    make_folder(&rules)?;
-    fs::write(rules.join("steady.yaml"), RULES)
-        .map_err(|error| Error::unavailable("failed to write the rules").with_source(error))?;
+    for tenant in 0..tenants.count() {
+        let folder = rules.join(tenants.id(tenant).unwrap_or_default());
+        make_folder(&folder)?;
+        fs::write(folder.join("steady.yaml"), RULES)
+            .map_err(|error| Error::unavailable("failed to write the rules").with_source(error))?;
+    }
     let compaction = json!({
         "block_retention": format!("{}s", arguments.retention.as_secs()),
         "keep": [
@@ -142,6 +151,7 @@ fn configure(arguments: &Arguments, dir: &Path) -> Result<String> {
         ],
     });
     let settings = json!({
+        "multitenancy_enabled": tenants.count() > 1,
         "memory": { "limit_bytes": u64::from(arguments.memory) << 20 },
         "ruler": { "directory": rules.to_string_lossy() },
         "compactor": { "compaction": { "compacted_block_retention": "3m" } },
@@ -169,6 +179,13 @@ async fn refresh(api: &Api, duration: Duration) -> Result<usize> {
     Ok(queries)
 }
 
+async fn failed_evaluations(api: &Api) -> Result<u64> {
+    let metrics = api.get("/metrics", &[], "*/*").await?;
+    let metrics = String::from_utf8_lossy(&metrics);
+    let lines = metrics.lines().filter(|line| line.starts_with(RULE_FAILURES));
+    Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum())
+}
+
 async fn delete(api: &Api, after: Duration) -> Result<()> {
     tokio::time::sleep(after).await;
     let request = json!({ "action": "delete", "query": DELETED, "dry_run": false });
@@ -181,6 +198,7 @@ fn render(report: &Value) -> String {
         format!("spans sent        {:>13}", table::grouped(number("spans"))),
         format!("spans per second  {:>13}", table::grouped(number("spans_per_second"))),
         format!("queries           {:>13}", table::grouped(number("queries"))),
+        format!("failed rule runs  {:>13}", table::grouped(number("failed_rule_evaluations"))),
         format!("largest process   {:>13}", table::bytes(number("peak_resident_bytes"))),
         "CPU per span".to_owned(),
     ];

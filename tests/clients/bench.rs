@@ -263,6 +263,16 @@ mod system {
     }
 
     #[test]
+    fn a_steady_run_has_tenants_and_concurrent_users() {
+        let file = tests_dir().join("data/genai.otlp.zst");
+        let options = ["--rounds", "1", "--tenants", "20", "--users", "3", "--json"];
+        let told = report(&[&["steady", file.to_str().unwrap()], &options[..]].concat());
+        assert!(told["spans"].as_u64().unwrap() > 0, "{told}");
+        assert_eq!(told["queries"], 15, "one refresh per user");
+        assert_eq!(told["failed_rule_evaluations"], 0, "{told}");
+    }
+
+    #[test]
     fn a_steady_run_reports_the_cpu_of_each_role() {
         let file = tests_dir().join("data/genai.otlp.zst");
         let told = report(&["steady", file.to_str().unwrap(), "--rounds", "1", "--json"]);
