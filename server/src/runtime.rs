@@ -13,15 +13,38 @@ const QUERY_STACK_BYTES: usize = 64 << 20;
 /// Stack size of all other threads. This is tokio's default.
 const STACK_BYTES: usize = 2 << 20;
 
+/// The memory of the process for each thread of a runtime. A thread holds the buffers of its
+/// current work, and the allocator keeps freed memory for each.
+const BYTES_PER_THREAD: u64 = 128 << 20;
+
+/// The memory limit of the process.
+static MEMORY_BYTES: OnceLock<u64> = OnceLock::new();
+
+/// Sizes the runtimes that start from now on for a process with `total_bytes` of memory.
+pub(crate) fn size_for(total_bytes: u64) {
+    MEMORY_BYTES.get_or_init(|| total_bytes);
+}
+
+/// Returns the number of threads of each runtime.
+pub(crate) fn threads() -> usize {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    MEMORY_BYTES.get().map_or(cores, |&bytes| threads_of(cores, bytes))
+}
+
+/// A pod without a CPU limit sees all cores of its node, however little memory it has.
+fn threads_of(cores: usize, total_bytes: u64) -> usize {
+    cores.min(usize::try_from(total_bytes / BYTES_PER_THREAD).unwrap_or(usize::MAX).max(2))
+}
+
 /// Returns the runtime for receivers, HTTP and gRPC servers, the log, the object store, and writing
 /// live spans to blocks.
 pub fn io() -> Result<Runtime> {
-    build("io", std::thread::available_parallelism().map_or(2, usize::from), STACK_BYTES)
+    build("io", threads(), STACK_BYTES)
 }
 
 /// Returns the runtime for queries and the compaction scheduler.
 pub fn query() -> Result<Runtime> {
-    build("query", std::thread::available_parallelism().map_or(2, usize::from), QUERY_STACK_BYTES)
+    build("query", threads(), QUERY_STACK_BYTES)
 }
 
 /// Returns the threads that parse queries and write answers. They are not those of queries, so that
@@ -45,8 +68,7 @@ pub fn compaction() -> Result<Handle> {
 }
 
 fn lasting(cell: &OnceLock<Result<Runtime>>, name: &str, on_start: fn()) -> Result<Handle> {
-    let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    match cell.get_or_init(|| build_with(name, threads, QUERY_STACK_BYTES, on_start)) {
+    match cell.get_or_init(|| build_with(name, threads(), QUERY_STACK_BYTES, on_start)) {
         Ok(runtime) => Ok(runtime.handle().clone()),
         Err(error) => Err(Error::internal(error.to_string())),
     }
@@ -72,4 +94,15 @@ fn build_with(name: &str, threads: usize, stack_bytes: usize, on_start: fn()) ->
         .build();
     runtime
         .map_err(|error| Error::internal(format!("starting the runtime {name}")).with_source(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_follow_memory_and_cores() {
+        assert_eq!([128, 512, 2048, 65_536].map(|mib| threads_of(64, mib << 20)), [2, 4, 16, 64]);
+        assert_eq!([1, 2].map(|cores| threads_of(cores, 128 << 20)), [1, 2]);
+    }
 }

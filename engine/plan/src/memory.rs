@@ -8,7 +8,7 @@
 use std::{
     cell::Cell,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -23,6 +23,7 @@ use datafusion::{
         runtime_env::RuntimeEnv,
     },
 };
+use parking_lot::Mutex;
 use prometheus::{IntCounter, Registry};
 use skein_base::{
     error::Result,
@@ -36,6 +37,18 @@ const KEPT_DIVISOR: usize = 16;
 const SMALL_DIVISOR: usize = 64;
 /// The limit divided by this number is the memory that only the queries of rules may take.
 const RULES_DIVISOR: usize = 8;
+
+/// The memory that a query needs for each partition: a decoded row group, and its share of the
+/// groups or series.
+pub const PARTITION_BYTES: usize = 64 << 20;
+/// Lack of memory never leaves a query fewer partitions. A cluster does not distribute a plan that
+/// has only one.
+const PARTITIONS_MIN: usize = 2;
+
+/// Returns how many of `wanted` partitions fit into `bytes`, if each takes `partition_bytes`.
+pub fn fitting_partitions(wanted: usize, bytes: usize, partition_bytes: usize) -> usize {
+    wanted.min((bytes / partition_bytes.max(1)).max(PARTITIONS_MIN))
+}
 
 thread_local! {
     static IS_THREAD_OF_RULES: Cell<bool> = const { Cell::new(false) };
@@ -65,22 +78,24 @@ impl Pools {
     /// Returns the pool for a new query. All parts of the query that run at the same time should
     /// use this one, because a large query that is spread over many pools passes for small ones.
     pub fn new_pool(&self) -> Pool {
-        pool_over(self.new_memory_pool())
-    }
-
-    fn new_memory_pool(&self) -> Arc<dyn MemoryPool> {
         match self {
-            Self::Sharing(all) => {
-                let is_of_rule = is_thread_of_rules();
-                Arc::new(OneQuery { all: all.clone(), held: AtomicUsize::new(0), is_of_rule })
-            }
-            Self::Same(pool) => pool.clone(),
+            Self::Sharing(all) => pool_over(OneQuery::new(all)),
+            Self::Same(pool) => pool_over(pool.clone()),
         }
     }
 
     /// Returns a DataFusion runtime with the pool for a new query.
     pub fn new_runtime(&self) -> Arc<RuntimeEnv> {
-        Arc::new(RuntimeEnv { memory_pool: self.new_memory_pool(), ..RuntimeEnv::default() })
+        let memory_pool: Arc<dyn MemoryPool> = match self {
+            Self::Sharing(all) => {
+                let (query, mut running) = (OneQuery::new(all), all.running.lock());
+                running.retain(|query| query.strong_count() > 0);
+                running.push(Arc::downgrade(&query));
+                query
+            }
+            Self::Same(pool) => pool.clone(),
+        };
+        Arc::new(RuntimeEnv { memory_pool, ..RuntimeEnv::default() })
     }
 }
 
@@ -147,6 +162,13 @@ struct OneQuery {
     is_of_rule: bool,
 }
 
+impl OneQuery {
+    fn new(all: &Arc<QueryMemory>) -> Arc<Self> {
+        let is_of_rule = is_thread_of_rules();
+        Arc::new(Self { all: all.clone(), held: AtomicUsize::new(0), is_of_rule })
+    }
+}
+
 impl std::fmt::Display for OneQuery {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.all.fmt(f)
@@ -198,6 +220,8 @@ pub struct QueryMemory {
     peak: AtomicUsize,
     for_rules: AtomicUsize,
     refused: IntCounter,
+    /// The queries that run a plan. Other pools hold responses, open blocks and the like.
+    running: Mutex<Vec<Weak<OneQuery>>>,
 }
 
 impl QueryMemory {
@@ -209,12 +233,22 @@ impl QueryMemory {
         )
         .expect("the name is valid");
         let [taken, peak, for_rules] = [0; 3].map(AtomicUsize::new);
-        Self { limit, taken, peak, for_rules, refused }
+        Self { limit, taken, peak, for_rules, refused, running: Mutex::default() }
     }
 
     /// Keeps a part of the memory for the queries of rules from now on.
     pub fn keep_for_rules(&self) {
         self.for_rules.store(self.limit / RULES_DIVISOR, Relaxed);
+    }
+
+    /// Returns how many of `wanted` partitions a new query gets. They must fit into the free memory,
+    /// and into an equal share for each running query, because those may still grow.
+    pub fn partitions(&self, wanted: usize) -> usize {
+        let running = self.running.lock();
+        let queries = running.iter().filter_map(Weak::upgrade);
+        let share = self.limit / (1 + queries.filter(|it| it.held.load(Relaxed) > 0).count());
+        let free = self.limit.saturating_sub(self.reserved());
+        fitting_partitions(wanted, share.min(free), PARTITION_BYTES)
     }
 
     /// Returns the most memory that was reserved at any time.

@@ -48,7 +48,7 @@ use super::{
     node::{counted_node, unary_node},
     properties,
 };
-use crate::memory::pool_of;
+use crate::memory::{PARTITION_BYTES, fitting_partitions, pool_of};
 
 /// The memory of a result, as a multiple of its encoded size. It is in memory in two forms at once:
 /// encoded, and as a struct that takes twice as much.
@@ -200,7 +200,9 @@ async fn details(
     let opening: Vec<_> = numbers.iter().map(open).collect();
     let opened: Vec<_> = stream::iter(opening).buffered(GROUPS_AT_ONCE).try_collect().await?;
     let has_tasks = by_group.len() >= GROUPS_FOR_TASKS;
-    let mut at_once = if has_tasks { context.session_config().target_partitions() } else { 1 };
+    let tasks = if has_tasks { context.session_config().target_partitions() } else { 1 };
+    let mut at_once =
+        fitting_partitions(tasks, pool.limit().unwrap_or(usize::MAX), PARTITION_BYTES);
     let mut reading: Vec<BoxFuture<'static, Result<Described>>> = Vec::new();
     for ((source, group), members) in by_group {
         let (source, matches, pool) = (

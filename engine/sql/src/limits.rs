@@ -15,18 +15,21 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use datafusion::{
-    common::{DataFusionError, Result as DataFusionResult},
+    common::{DataFusionError, Result as DataFusionResult, tree_node::TreeNodeRecursion},
     execution::{
         disk_manager::{DiskManagerBuilder, DiskManagerMode},
         memory_pool::{MemoryLimit, MemoryPool, MemoryReservation, human_readable_size},
         object_store::{DefaultObjectStoreRegistry, ObjectStoreRegistry, ObjectStoreUrl},
         runtime_env::{RuntimeEnv, RuntimeEnvBuilder},
     },
+    logical_expr::LogicalPlan,
 };
 use skein_base::{
     error::{Error, Result},
-    memory::Reservation,
+    memory::{Reservation, least_width},
 };
+use skein_blocks::native::writer::ROW_GROUP_ROWS;
+use skein_plan::memory::{PARTITION_BYTES, fitting_partitions};
 use tokio::time::timeout;
 
 use super::{
@@ -69,6 +72,32 @@ impl SqlLimits {
             .with_object_store_registry(Arc::new(stores))
             .build_arc()
             .map_err(sql_error)
+    }
+
+    /// Returns how many of `wanted` partitions `plan` gets from the free memory of `pool`. Each
+    /// holds a row group of every scan, as stored and as rows. Errors: those of DataFusion.
+    pub(super) fn partitions(
+        &self,
+        wanted: usize,
+        plan: &LogicalPlan,
+        pool: &dyn MemoryPool,
+    ) -> DataFusionResult<usize> {
+        let mut row_bytes = 0;
+        plan.apply_with_subqueries(|node| {
+            if let LogicalPlan::TableScan(scan) = node {
+                let fields = scan.projected_schema.fields().iter();
+                row_bytes += fields.map(|field| least_width(field.data_type())).sum::<usize>();
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let free = match pool.memory_limit() {
+            MemoryLimit::Finite(limit) => limit.saturating_sub(pool.reserved()),
+            MemoryLimit::Infinite | MemoryLimit::Unknown => usize::MAX,
+        };
+        let bytes = if self.memory_bytes == 0 { free } else { free.min(self.memory_bytes) };
+        // Scans may take only half of the memory. The rest is for the nodes above them.
+        let partition_bytes = PARTITION_BYTES.max(4 * row_bytes * ROW_GROUP_ROWS);
+        Ok(fitting_partitions(wanted, bytes, partition_bytes))
     }
 
     /// Waits for `work` until the time limit. Errors: those of `work`, and `Exhausted`.
@@ -212,7 +241,11 @@ impl MemoryPool for StatementMemory {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use arrow::array::{ArrayRef, Int64Array, StringViewArray};
+    use arrow::{
+        array::{ArrayRef, Int64Array, StringViewArray},
+        datatypes::{Field, Schema},
+    };
+    use datafusion::logical_expr::table_scan;
     use skein_base::{error::ErrorKind, memory::Reservation};
 
     use super::*;
@@ -253,6 +286,19 @@ mod tests {
         assert_eq!((all.reserved(), one.reserved()), (60, 60));
         drop((first, second));
         assert_eq!((all.reserved(), one.reserved()), (0, 0));
+    }
+
+    #[test]
+    fn wide_rows_and_a_low_limit_leave_fewer_partitions() {
+        let partitions = |columns: usize, memory_bytes| {
+            let fields = (0..columns).map(|at| Field::new(format!("c{at}"), DataType::Int64, true));
+            let schema = Schema::new(fields.collect::<Vec<_>>());
+            let plan = table_scan(Some("spans"), &schema, None).unwrap().build().unwrap();
+            let limits = SqlLimits { memory_bytes, ..SqlLimits::default() };
+            limits.partitions(64, &plan, &QueryMemory::new(4 << 30)).unwrap()
+        };
+        assert_eq!([3, 128, 2_000].map(|columns| partitions(columns, 0)), [64, 16, 2]);
+        assert_eq!([3, 128].map(|columns| partitions(columns, 1 << 30)), [16, 4]);
     }
 
     #[test]

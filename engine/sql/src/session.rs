@@ -4,7 +4,7 @@
 //! snapshot of its spans, and plans the statement. [`SqlStatement::run`] executes the plan within
 //! the statement's limits.
 
-use std::{fmt, sync::Arc};
+use std::{borrow::Cow, fmt, sync::Arc};
 
 use arrow::{
     datatypes::{DataType, Schema, SchemaRef},
@@ -643,7 +643,13 @@ impl SqlStatement {
         };
         let plan = dialect::with_nullable_scalars(plan).map_err(sql_error)?;
         stop::check()?;
-        state.query_planner().create_physical_plan(&plan, state).await.map_err(sql_error)
+        let (wanted, pool) = (state.config().target_partitions(), &self.parts.runtime.memory_pool);
+        let partitions = self.limits.partitions(wanted, &plan, &**pool).map_err(sql_error)?;
+        let mut state = Cow::Borrowed(state);
+        if partitions < wanted {
+            state.to_mut().config_mut().options_mut().execution.target_partitions = partitions;
+        }
+        state.query_planner().create_physical_plan(&plan, &*state).await.map_err(sql_error)
     }
 }
 

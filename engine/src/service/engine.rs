@@ -216,9 +216,9 @@ impl Engine {
         Reservation::new(what, &self.core.pools.new_pool())
     }
 
-    /// Returns the number of partitions per scan.
+    /// Returns the number of partitions per scan for a query that begins now.
     pub fn partitions(&self) -> usize {
-        self.settings.partitions
+        self.memory.partitions(self.settings.partitions)
     }
 
     /// Frees flushed live spans and keeps the caches within their limits, until the future is dropped.
@@ -270,7 +270,7 @@ impl Engine {
             let needs = vec![BlockNeed::around(request.window)];
             let sources =
                 self.sources_for(tenant, needs, Evaluated::TracesOf(&request.query)).await?;
-            lower_search(query, sources, request, self.settings.partitions)
+            lower_search(query, sources, request, self.partitions())
         })
     }
 
@@ -320,8 +320,7 @@ impl Engine {
             let sources = self.sources_of_metrics(tenant, request).await?;
             let (opened, mut text) = (sources.sources().await?, String::new());
             let mut read = ScanStats::default();
-            for operand in plan_over(&sources, opened, request, self.settings.partitions)?.operands
-            {
+            for operand in plan_over(&sources, opened, request, self.partitions())?.operands {
                 let Some(plan) = operand.plan else { continue };
                 let shown = if analyze {
                     self.execute(&plan).await?;
@@ -386,7 +385,7 @@ impl Engine {
             let sources = self.sources_of_metrics(tenant, request).await?;
             let sources = for_compare(sources, request, &pool_of(context)).await?;
             let opened = sources.sources().await?;
-            let mut plan = plan_over(&sources, opened, request, self.settings.partitions)?;
+            let mut plan = plan_over(&sources, opened, request, self.partitions())?;
             plan.read = plan.read.plus(&sources.metrics.snapshot());
             TenantSeries::read(plan, &InProcess { context, sources: opened }).await
         });
@@ -401,7 +400,7 @@ impl Engine {
     ) -> BoxFuture<'a, Result<MetricsResult>> {
         Box::pin(async move {
             let sources = self.sources_of_metrics(tenant, request).await?;
-            let partitions = self.settings.partitions;
+            let partitions = self.partitions();
             let (planning, context) = (sources.metrics.clone(), self.new_context());
             let running = Box::pin(metrics_over(sources, request, progress, partitions, &context));
             let mut found = planning.store.count(running).await?;

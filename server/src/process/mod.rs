@@ -180,7 +180,9 @@ pub fn run(
     if let Some(warning) = crate::version::UNOPTIMISED {
         tracing::warn!("{warning}");
     }
-    allocator::keep_within(MemoryBudgets::of(&loaded.settings).total_bytes);
+    let total_bytes = MemoryBudgets::of(&loaded.settings).total_bytes;
+    allocator::keep_within(total_bytes);
+    runtime::size_for(total_bytes);
     let io = runtime::io()?;
     let query = runtime::query()?;
     let result = io.block_on(serve(loaded, query.handle().clone(), joined, ready));

@@ -27,8 +27,9 @@ use skein_source::live::LiveSpans;
 use skein_store::Backend;
 use tokio::{runtime::Handle, task::JoinSet};
 
-use crate::process::{
-    ProcessContext, memory::MemoryBudgets, overrides::Overrides, storage::Storage,
+use crate::{
+    process::{ProcessContext, memory::MemoryBudgets, overrides::Overrides, storage::Storage},
+    runtime,
 };
 
 /// How many compressed bytes an object store sends in 50 ms, which is the usual time until an
@@ -115,6 +116,7 @@ fn engine_settings(shared: &ProcessContext) -> EngineSettings {
             .metrics
             .partial_cache_bytes
             .unwrap_or(defaults.partial_cache_bytes),
+        partitions: runtime::threads(),
         recent_block_age: store.recent_block_age(),
         bytes_per_wait: if is_local { 0 } else { BYTES_PER_WAIT },
         ..defaults

@@ -57,6 +57,29 @@ fn only_what_a_query_holds_now_decides_whether_it_is_small() {
     assert_eq!(fits, [false, false, true, false]);
 }
 
+/// Returns an empty reservation of a new query that runs a plan.
+fn running(pools: &Pools) -> Reservation {
+    Reservation::new("a query", &pool_over(pools.new_runtime().memory_pool.clone()))
+}
+
+#[test]
+fn partitions_follow_the_memory_that_is_left() {
+    let of_idle = |mib: usize, cores| QueryMemory::new(mib << 20).partitions(cores);
+    assert_eq!([16, 128, 512, 8192].map(|mib| of_idle(mib, 64)), [2, 2, 8, 64]);
+    assert_eq!([1, 2].map(|cores| of_idle(16, cores)), [1, 2]);
+
+    let memory = Arc::new(QueryMemory::new(1 << 30));
+    let pools = Pools::Sharing(memory.clone());
+    let queries = [(); 3].map(|()| running(&pools));
+    assert_eq!(memory.partitions(64), 16, "a prepared statement takes no share");
+    queries.iter().for_each(|query| query.grow(1).unwrap());
+    assert_eq!(memory.partitions(64), 4);
+    queries[0].grow(800 << 20).unwrap();
+    assert_eq!(memory.partitions(64), 3);
+    drop(queries);
+    assert_eq!(memory.partitions(64), 16);
+}
+
 #[test]
 fn a_refusal_names_the_holder_the_bytes_and_the_remedy() {
     let memory = Arc::new(QueryMemory::new(3 << 20));

@@ -24,7 +24,8 @@ pub struct EngineSettings {
     pub pattern_cache_bytes: u64,
     /// Memory for the latest queries of all tenants.
     pub query_log_bytes: u64,
-    /// The number of partitions of each scan. They are read at the same time.
+    /// The most partitions of a scan, which are read at the same time. A query gets fewer if
+    /// memory is short.
     pub partitions: usize,
     /// Memory that all queries may take together, besides the caches.
     pub query_memory_bytes: usize,

@@ -421,7 +421,7 @@ impl Planning<'_> {
                 prices: engine.prices.clone(),
             }),
             runtime: engine.pools().new_runtime(),
-            partitions: engine.settings.partitions,
+            partitions: engine.partitions(),
             distribution: cluster.map(|(distribution, _)| distribution.clone()),
             log: engine.log.clone(),
         }
