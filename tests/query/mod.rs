@@ -11,6 +11,7 @@
 //! | `matches` | the matches of a search do not depend on the spelling of ids, lists, times and text |
 //! | `mcp` | an MCP client lists and calls everything; filtered and compared traces |
 //! | `rules` | alerts reach an Alertmanager and a webhook, and series a Prometheus; they outlast kills and broken files; `skein rules test` agrees |
+//! | `sharing` | large queries fit into little memory, spill to disk, and give way to small ones |
 //! | `sql` | SQL over HTTP: forms, limits, tenants, and statements that try to do damage |
 //! | `sql_functions` | `SHOW FUNCTIONS` is complete; wrong arguments are the error of the statement |
 //! | `sql_truth` | figures of the truth files in SQL; `traceql()` finds what the search API finds |
@@ -30,6 +31,7 @@ pub mod matches;
 pub mod mcp;
 pub mod partial_cache;
 pub mod rules;
+pub mod sharing;
 pub mod sql;
 pub mod sql_functions;
 pub mod sql_truth;

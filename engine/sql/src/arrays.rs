@@ -20,7 +20,7 @@ use skein_spans::{
 };
 use skein_traceql::Static;
 
-use super::columns::SqlType;
+use super::{columns::SqlType, widths::Repeats};
 
 /// Converts `vector` to an array of type `kind`. Missing values, and those that do not fit the
 /// type, become null. Cost: nothing if the vector has this type already, one conversion per
@@ -132,6 +132,32 @@ pub(super) fn only_own_texts(array: &ArrayRef) -> Result<ArrayRef> {
         Some(views) => Ok(Arc::new(views.iter().collect::<StringViewArray>())),
         None => only_used(array),
     }
+}
+
+/// Returns a copy of `array` if it holds on to much more memory than its rows need, as a slice or a
+/// few rows of a row group do. DataFusion counts all of that memory for each batch that it keeps.
+pub(super) fn compacted(array: &ArrayRef) -> Result<ArrayRef> {
+    const SLACK_BYTES: usize = 1 << 10;
+    let is_oversized = |held: usize, needed: usize| held > 2 * needed + SLACK_BYTES;
+    let mut held = array.get_buffer_memory_size();
+    if let Some(dictionary) = array.as_dictionary_opt::<Int32Type>() {
+        let texts = dictionary.values().get_buffer_memory_size();
+        if is_oversized(texts, size_of::<i32>() * array.len()) {
+            return only_used(array);
+        }
+        held -= texts;
+    } else if let Some(views) = array.as_string_view_opt() {
+        let texts: usize = views.data_buffers().iter().map(|buffer| buffer.capacity()).sum();
+        if texts > SLACK_BYTES && is_oversized(texts, views.total_buffer_bytes_used()) {
+            return Ok(Arc::new(views.gc()));
+        }
+        held -= texts;
+    }
+    if held <= SLACK_BYTES || !is_oversized(held, Repeats::Plain.column_bytes(array)) {
+        return Ok(array.clone());
+    }
+    let rows = arrow::array::UInt32Array::from_iter_values(0..array.len() as u32);
+    Ok(arrow::compute::take(array, &rows, None)?)
 }
 
 /// Converts codes below `count` to the names of their meanings. All other codes get the meaning of
@@ -285,6 +311,22 @@ mod tests {
 
     fn strings(array: &ArrayRef) -> Result<StringViewArray> {
         Ok(cast(array, &SqlType::Text.data_type())?.as_string_view().clone())
+    }
+
+    #[test]
+    fn a_compacted_slice_holds_only_its_own_rows() {
+        let texts: ArrayRef =
+            Arc::new(StringArray::from_iter_values((0..10_000).map(|at| format!("{at:020}"))));
+        for kind in [SqlType::PlainText, SqlType::Text, SqlType::Dictionary, SqlType::Int] {
+            let slice = cast(&texts, &kind.data_type()).unwrap().slice(5_000, 20);
+            let compact = compacted(&slice).unwrap();
+            assert_eq!(strings(&compact).unwrap(), strings(&slice).unwrap());
+            assert!(compact.get_buffer_memory_size() < 1_000, "{kind:?}");
+        }
+        let long = StringArray::from(vec!["x".repeat(10_000)]);
+        let shared = strings(&dictionary(vec![0; 1_000].into(), long).unwrap()).unwrap();
+        let compact = compacted(&(Arc::new(shared) as ArrayRef)).unwrap();
+        assert!(compact.get_buffer_memory_size() < 50_000, "a shared text is not repeated");
     }
 
     #[test]

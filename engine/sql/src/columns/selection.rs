@@ -89,7 +89,7 @@ impl Selection {
     }
 
     /// Returns the span of each row in a frame of `spans` spans.
-    pub(super) fn rows(&self, spans: usize) -> UInt32Array {
+    pub(crate) fn rows(&self, spans: usize) -> UInt32Array {
         self.spans.clone().unwrap_or_else(|| UInt32Array::from_iter_values(0..spans as u32))
     }
 

@@ -7,7 +7,7 @@
 //! 3. Spans become rows: events, links, traces, calls.
 //! 4. The `conditions` drop rows. They are expressions of SQL, so no filter need follow the scan.
 //! 5. For `ORDER BY … LIMIT`, only the `best_rows` stay.
-//! 6. The columns of the result are made.
+//! 6. The columns of the result are made, for `wide_rows` in pieces.
 
 mod best_rows;
 mod conditions;
@@ -18,11 +18,12 @@ mod like;
 mod rollup_rows;
 mod rollup_scan;
 mod row_group;
+mod wide_rows;
 
 use std::{cmp::Reverse, fmt, ops::Range, sync::Arc};
 
 use arrow::{
-    array::{Int64Array, UInt32Array},
+    array::{ArrayRef, Int64Array, UInt32Array},
     buffer::BooleanBuffer,
     datatypes::SchemaRef,
     record_batch::{RecordBatch, RecordBatchOptions},
@@ -55,7 +56,6 @@ use skein_source::{
 use skein_spans::{TraceId, schema::Column};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Pipeline};
 
-use self::filtering::{load, needs_of};
 pub(super) use self::{best_rows::KeepBestRows, conditions::is_fit};
 pub use self::{
     best_rows::{BestOrder, BestRows},
@@ -63,8 +63,12 @@ pub use self::{
     expression::RowExpression,
     rollup_scan::{Granularity, RollupScan},
 };
+use self::{
+    filtering::{load, needs_of},
+    wide_rows::WideRows,
+};
 use super::{
-    arrays::only_own_texts,
+    arrays::{compacted, only_own_texts},
     call_tables::CallTableScan,
     calls::{CALLS, Calls},
     columns::{Selection, SqlColumn, schema_of},
@@ -143,10 +147,10 @@ impl SqlScan {
         &self,
         unit: ScanUnit,
         schema: &SchemaRef,
-        metrics: &ScanMetrics,
-        pool: &Pool,
+        partition: &Partition,
     ) -> Result<Option<FoundRows>> {
         stop::check()?;
+        let (metrics, pool) = (&*partition.metrics, partition.pool());
         if self.rows == SpanRows::PeerCalls {
             let batch = peer_calls(self, unit, metrics, pool).boxed().await?;
             return Ok(batch.map(|batch| FoundRows { batch, later: None, ranks: Vec::new() }));
@@ -170,11 +174,23 @@ impl SqlScan {
             ranks = best.narrow(&frame, group, selected)?;
         }
         let mut selected = selected.filter(|selected| selected.len(spans) > 0);
+        if let Some(selected) = &mut selected
+            && let Some(limit) = self.limit.filter(|&limit| limit < selected.len(spans))
+        {
+            selected.truncate(limit, spans);
+            frame = first_traces(frame, group, selected, pool)?;
+        }
+        if let Some(piece_rows) = WideRows::piece_rows(self, &frame, partition)
+            && let Some(selected) = selected.take()
+        {
+            metrics.row_group(spans as u64);
+            let mut rows =
+                WideRows::new(self, frame, group, selected, piece_rows, partition).boxed().await?;
+            let batch = rows.next(self, schema, partition).boxed().await?;
+            let later = (!rows.is_done()).then(|| LaterRows::Wide(Box::new(rows)));
+            return Ok(Some(FoundRows { batch, later, ranks }));
+        }
         if let Some(selected) = &mut selected {
-            if let Some(limit) = self.limit.filter(|&limit| limit < selected.len(spans)) {
-                selected.truncate(limit, spans);
-                frame = first_traces(frame, group, selected, pool)?;
-            }
             load(&mut frame, &self.columns, selected, metrics).await?;
         }
         match frame.pruned() {
@@ -186,7 +202,7 @@ impl SqlScan {
             && let Some(first) = selected.first(FIRST_ROWS, frame.len())
         {
             let batch = self.batch(&frame, group, &first, schema, pool)?;
-            let later = Some(LaterRows { frame, group, selected, first: FIRST_ROWS });
+            let later = Some(LaterRows::Loaded(Box::new((frame, selected)), group));
             return Ok(Some(FoundRows { batch, later, ranks }));
         }
         let batch = self.batch(&frame, group, &selected, schema, pool)?;
@@ -318,15 +334,37 @@ impl SqlScan {
         pool: &Pool,
     ) -> Result<RecordBatch> {
         let values = |column: &SqlColumn| {
-            let values = column.values(frame, group, selected)?;
-            // Arrow would send the texts of deleted traces along.
-            if self.sources.deletions().is_empty() { Ok(values) } else { only_own_texts(&values) }
+            let values = self.values(column, frame, group, selected)?;
+            // The sort keeps a few rows of many row groups.
+            if self.best.is_some() { compacted(&values) } else { Ok(values) }
         };
         let arrays = self.columns.iter().map(values).collect::<Result<Vec<_>>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(selected.len(frame.len())));
-        let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options)?;
-        Reservation::new("rows of a SQL scan", pool).attach(batch)
+        let memory = Reservation::new("rows of a SQL scan", pool);
+        reserved_batch(schema, arrays, selected.len(frame.len()), memory)
     }
+
+    fn values(
+        &self,
+        column: &SqlColumn,
+        frame: &Frame,
+        group: usize,
+        selected: &Selection,
+    ) -> Result<ArrayRef> {
+        let values = column.values(frame, group, selected)?;
+        // Arrow would send the texts of deleted traces along.
+        if self.sources.deletions().is_empty() { Ok(values) } else { only_own_texts(&values) }
+    }
+}
+
+/// Returns a batch that carries `memory`. Errors: `Exhausted`.
+fn reserved_batch(
+    schema: &SchemaRef,
+    arrays: Vec<ArrayRef>,
+    rows: usize,
+    memory: Reservation,
+) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    memory.attach(RecordBatch::try_new_with_options(schema.clone(), arrays, &options)?)
 }
 
 /// If the result has at least this many spans of one row group, they come in two batches. Most
@@ -345,14 +383,37 @@ struct FoundRows {
     ranks: Vec<i128>,
 }
 
-/// The rows of a large row group after the first ones. Their columns are loaded.
-struct LaterRows {
-    frame: Frame,
-    group: usize,
-    /// All rows, also the first ones.
-    selected: Selection,
-    /// The number of rows that were returned before.
-    first: usize,
+/// The rows of a row group after its first batch.
+enum LaterRows {
+    /// The loaded columns and all selected rows, also the [`FIRST_ROWS`], of this row group.
+    Loaded(Box<(Frame, Selection)>, usize),
+    Wide(Box<WideRows>),
+}
+
+impl LaterRows {
+    /// Returns the next batch, and true if it is the last. After an error, it can be asked for again.
+    async fn next(
+        &mut self,
+        scan: &SqlScan,
+        schema: &SchemaRef,
+        partition: &Partition,
+    ) -> Result<(RecordBatch, bool)> {
+        let watch = Stopwatch::start();
+        let (batch, is_last) = match self {
+            Self::Loaded(loaded, group) => {
+                let ((frame, selected), pool) = (&**loaded, partition.pool());
+                let all = frame.attempt(|| scan.batch(frame, *group, selected, schema, pool))?;
+                (all.slice(FIRST_ROWS, all.num_rows() - FIRST_ROWS), true)
+            }
+            Self::Wide(rows) => {
+                let batch = rows.next(scan, schema, partition).boxed().await?;
+                (batch, rows.is_done())
+            }
+        };
+        partition.metrics.busy(watch.elapsed());
+        partition.metrics.output(batch.num_rows());
+        Ok((batch, is_last))
+    }
 }
 
 /// Returns a frame that ends with the last selected trace, so that the other columns are not read for
@@ -655,7 +716,7 @@ impl ScanWork for SqlScan {
                 async move {
                     let watch = Stopwatch::start();
                     let metrics = &*partition.metrics;
-                    let found = scan.rows_of(unit, &schema, metrics, partition.pool()).await?;
+                    let found = scan.rows_of(unit, &schema, &partition).await?;
                     metrics.busy(watch.elapsed());
                     metrics.output(found.as_ref().map_or(0, |found| found.batch.num_rows()));
                     Ok(found)
@@ -682,35 +743,29 @@ fn batches(
     partition: Partition,
     row_groups: ReadAhead<ScanUnit, Option<FoundRows>>,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let (left, best) = (scan.limit.unwrap_or(usize::MAX), scan.best.clone());
-    let compute = move |LaterRows { frame, group, selected, first }: &LaterRows| {
-        let watch = Stopwatch::start();
-        let pool = partition.pool();
-        let all = frame.attempt(|| scan.batch(frame, *group, selected, &schema, pool))?;
-        let later = all.slice(*first, all.num_rows() - first);
-        partition.metrics.busy(watch.elapsed());
-        partition.metrics.output(later.num_rows());
-        Ok::<_, Error>(later)
-    };
-    let state = (left, row_groups, None::<LaterRows>, (compute, best));
-    stream::try_unfold(state, |(mut left, mut row_groups, mut later, (compute, best))| async move {
+    let left = scan.limit.unwrap_or(usize::MAX);
+    let state = (left, row_groups, None::<LaterRows>, (scan, schema, partition));
+    stream::try_unfold(state, |(mut left, mut row_groups, mut later, fixed)| async move {
+        let (scan, schema, partition) = &fixed;
         while left > 0 {
-            let batch = if let Some(rows) = later.take() {
-                match compute(&rows) {
+            let batch = if let Some(mut rows) = later.take() {
+                let (batch, is_last) = match rows.next(scan, schema, partition).await {
                     // Row groups that were read ahead may have taken the memory. So drop them and
                     // try once more.
                     Err(error) if error.kind() == ErrorKind::Exhausted => {
                         row_groups.one_by_one();
-                        compute(&rows)?
+                        rows.next(scan, schema, partition).await?
                     }
-                    batch => batch?,
-                }
+                    next => next?,
+                };
+                later = (!is_last).then_some(rows);
+                batch
             } else {
                 match row_groups.next().await? {
                     Some(Some(found)) => {
                         // Count the ranks only now. A row group that was read ahead may be dropped
                         // and read again.
-                        best.iter().for_each(|best| best.note(&found.ranks));
+                        scan.best.iter().for_each(|best| best.note(&found.ranks));
                         later = found.later;
                         found.batch
                     }
@@ -719,7 +774,7 @@ fn batches(
                 }
             };
             left = left.saturating_sub(batch.num_rows());
-            return Ok(Some((batch, (left, row_groups, later, (compute, best)))));
+            return Ok(Some((batch, (left, row_groups, later, fixed))));
         }
         Ok(None)
     })
