@@ -89,7 +89,7 @@ impl Metrics {
             )?,
             queries_running: registry.gauge(
                 "skein_frontend_queries_running",
-                "Running queries, at most max_concurrent_queries",
+                "Running queries, at most max_concurrent_queries and a tenth more for lookups",
             )?,
             searches_running: registry
                 .gauge("tempo_querier_inflight_search_requests", "Running searches")?,

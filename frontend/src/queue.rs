@@ -1,15 +1,16 @@
 //! The queue in front of all queries. It limits how many run and how many wait. A query runs only
 //! while it has a *turn*, and waits in the queue until it gets one.
 //!
-//! Tenants with waiting queries take turns. Within a tenant, the first query to arrive is the first
-//! to run. So even if a tenant sends a thousand queries, another tenant waits for only one of them
-//! each time.
+//! Tenants with waiting queries take turns. So even if a tenant sends a thousand queries, another
+//! tenant waits for only one of them each time. Within a tenant, [lookups](Class::Lookup) overtake
+//! scans, but only [`OVERTAKES_MAX`] in a row. Lookups also have extra slots, so that they run while
+//! long scans hold all others.
 //!
 //! With multi-tenancy, the last tenth of the turns is kept for tenants that have none. So long
 //! queries of one tenant never make another tenant wait for its first slot. A query of several
 //! tenants, `a|b`, counts for each of them.
 //!
-//! Invariant QU-1: at most `max_concurrent_queries` turns exist, at most
+//! Invariant QU-1: at most `max_concurrent_queries` turns exist besides the extra slots, at most
 //! `max_outstanding_per_tenant` queries of a tenant wait, and at most [`WAITING_MAX`] in total.
 //! Invariant QU-2: a query waits only while no slot is free for its tenant. A slot that ends goes to
 //! the next waiting query that may have it.
@@ -35,6 +36,29 @@ const WAITING_MAX: usize = 100_000;
 /// One in so many turns is kept for tenants that have none.
 const KEPT_DIVISOR: usize = 10;
 
+/// There is one extra slot for lookups per so many others.
+const EXTRA_DIVISOR: usize = 10;
+
+/// The most lookups that take a turn of their tenant before a waiting scan gets one.
+const OVERTAKES_MAX: usize = 4;
+
+/// The expected cost of a query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Class {
+    /// A trace by id, or the names or values of a dropdown. Indexes answer most of these.
+    Lookup,
+    /// Any other query.
+    Scan,
+}
+
+/// The kind of a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Slot {
+    Regular,
+    /// Only for lookups.
+    Extra,
+}
+
 /// The queue of all queries.
 #[derive(Debug)]
 pub(crate) struct Queue {
@@ -51,10 +75,14 @@ struct State {
     running: usize,
     /// The turns in use, by tenant. No number is zero.
     held: HashMap<String, usize>,
-    /// The waiting queries, by tenant and then by arrival. No list is empty.
-    waiting: HashMap<String, VecDeque<Waiting>>,
+    /// The number of extra slots that are free.
+    extra_free: usize,
+    /// The waiting queries by tenant. No entry is empty.
+    waiting: HashMap<String, TenantQueue>,
     /// The tenants in `waiting`, in the order of their next turns.
     round_robin: VecDeque<String>,
+    /// The tenants with waiting lookups, in the order in which they get extra slots.
+    lookup_round_robin: VecDeque<String>,
     waiting_count: usize,
     places_given: u64,
 }
@@ -63,7 +91,40 @@ struct State {
 #[derive(Debug)]
 struct Waiting {
     place: u64,
-    granted: oneshot::Sender<()>,
+    granted: oneshot::Sender<Slot>,
+}
+
+/// The waiting queries of a tenant, each class by arrival.
+#[derive(Debug, Default)]
+struct TenantQueue {
+    lookups: VecDeque<Waiting>,
+    scans: VecDeque<Waiting>,
+    /// The number of turns that lookups have taken since the first scan has been next.
+    overtakes: usize,
+}
+
+impl TenantQueue {
+    fn len(&self) -> usize {
+        self.lookups.len() + self.scans.len()
+    }
+
+    fn of(&mut self, class: Class) -> &mut VecDeque<Waiting> {
+        match class {
+            Class::Lookup => &mut self.lookups,
+            Class::Scan => &mut self.scans,
+        }
+    }
+
+    /// Returns the class that gets this turn of the tenant.
+    fn take_turn(&mut self) -> Class {
+        let is_scan_due = !self.scans.is_empty() && self.overtakes >= OVERTAKES_MAX;
+        if self.lookups.is_empty() || is_scan_due {
+            self.overtakes = 0;
+            return Class::Scan;
+        }
+        self.overtakes += usize::from(!self.scans.is_empty());
+        Class::Lookup
+    }
 }
 
 impl State {
@@ -77,14 +138,29 @@ impl State {
         free > self.kept || (free > 0 && self.held_by(tenant) == 0)
     }
 
-    fn take_slot(&mut self, tenant: &str) {
+    fn free_slot(&self, tenant: &str, class: Class) -> Option<Slot> {
+        if class == Class::Lookup && self.extra_free > 0 {
+            return Some(Slot::Extra);
+        }
+        self.has_slot_for(tenant).then_some(Slot::Regular)
+    }
+
+    fn take_slot(&mut self, tenant: &str, slot: Slot) {
+        if slot == Slot::Extra {
+            self.extra_free -= 1;
+            return;
+        }
         self.running += 1;
         for one in tenant.split('|') {
             *self.held.entry(one.to_owned()).or_default() += 1;
         }
     }
 
-    fn return_slot(&mut self, tenant: &str) {
+    fn return_slot(&mut self, tenant: &str, slot: Slot) {
+        if slot == Slot::Extra {
+            self.extra_free += 1;
+            return;
+        }
         self.running -= 1;
         for one in tenant.split('|') {
             match self.held.get_mut(one) {
@@ -96,50 +172,66 @@ impl State {
         }
     }
 
-    /// Removes the next query for which a slot is free, and returns it with its tenant.
-    fn next(&mut self) -> Option<(String, Waiting)> {
-        if self.running == self.running_max {
-            return None;
-        }
-        let at = self.round_robin.iter().position(|tenant| self.has_slot_for(tenant))?;
-        let tenant = self.round_robin.remove(at)?;
-        let own = self.waiting.get_mut(&tenant)?;
-        let next = own.pop_front();
-        self.waiting_count -= usize::from(next.is_some());
-        if own.is_empty() {
-            self.waiting.remove(&tenant);
-        } else {
+    /// Removes the next query for which a slot is free, and returns it with its tenant and the slot.
+    fn next(&mut self) -> Option<(String, Waiting, Slot)> {
+        let (tenant, class, slot) = if self.extra_free > 0
+            && let Some(tenant) = self.lookup_round_robin.pop_front()
+        {
+            self.lookup_round_robin.push_back(tenant.clone());
+            (tenant, Class::Lookup, Slot::Extra)
+        } else if self.running < self.running_max {
+            let at = self.round_robin.iter().position(|tenant| self.has_slot_for(tenant))?;
+            let tenant = self.round_robin.remove(at)?;
             self.round_robin.push_back(tenant.clone());
-        }
-        Some((tenant, next?))
+            let class = self.waiting.get_mut(&tenant)?.take_turn();
+            (tenant, class, Slot::Regular)
+        } else {
+            return None;
+        };
+        let next = self.remove(&tenant, class, 0)?;
+        Some((tenant, next, slot))
     }
 
-    fn wait(&mut self, tenant: &str) -> (u64, oneshot::Receiver<()>) {
+    fn wait(&mut self, tenant: &str, class: Class) -> (u64, oneshot::Receiver<Slot>) {
         let (granted, slot_signal) = oneshot::channel();
         self.places_given += 1;
         self.waiting_count += 1;
         let place = self.places_given;
-        match self.waiting.get_mut(tenant) {
-            Some(own) => own.push_back(Waiting { place, granted }),
-            None => {
-                self.round_robin.push_back(tenant.to_owned());
-                self.waiting
-                    .insert(tenant.to_owned(), VecDeque::from([Waiting { place, granted }]));
-            }
+        let own = self.waiting.entry(tenant.to_owned()).or_default();
+        own.of(class).push_back(Waiting { place, granted });
+        if own.len() == 1 {
+            self.round_robin.push_back(tenant.to_owned());
+        }
+        if class == Class::Lookup && own.lookups.len() == 1 {
+            self.lookup_round_robin.push_back(tenant.to_owned());
         }
         (place, slot_signal)
     }
 
     /// Removes a waiting query, if it is still in the queue.
-    fn leave(&mut self, tenant: &str, place: u64) {
+    fn leave(&mut self, tenant: &str, class: Class, place: u64) {
         let Some(own) = self.waiting.get_mut(tenant) else { return };
-        let Ok(at) = own.binary_search_by_key(&place, |waiting| waiting.place) else { return };
-        own.remove(at);
-        self.waiting_count -= 1;
-        if own.is_empty() {
-            self.waiting.remove(tenant);
-            self.round_robin.retain(|other| other != tenant);
+        if let Ok(at) = own.of(class).binary_search_by_key(&place, |waiting| waiting.place) {
+            self.remove(tenant, class, at);
         }
+    }
+
+    fn remove(&mut self, tenant: &str, class: Class, at: usize) -> Option<Waiting> {
+        // A tenant that has just had its turn is the last.
+        let remove_from = |tenants: &mut VecDeque<String>| {
+            tenants.iter().rposition(|other| other == tenant).and_then(|at| tenants.remove(at))
+        };
+        let own = self.waiting.get_mut(tenant)?;
+        let removed = own.of(class).remove(at)?;
+        self.waiting_count -= 1;
+        if class == Class::Lookup && own.lookups.is_empty() {
+            remove_from(&mut self.lookup_round_robin);
+        }
+        if own.len() == 0 {
+            self.waiting.remove(tenant);
+            remove_from(&mut self.round_robin);
+        }
+        Some(removed)
     }
 }
 
@@ -151,19 +243,32 @@ impl Queue {
     ) -> Self {
         let running_max = settings.max_concurrent_queries;
         let kept = if multitenancy_enabled { running_max.div_ceil(KEPT_DIVISOR) } else { 0 };
+        let extra_free = running_max / EXTRA_DIVISOR;
         Self {
             waiting_max: settings.max_outstanding_per_tenant,
-            state: Mutex::new(State { running_max, kept, ..State::default() }),
+            state: Mutex::new(State { running_max, kept, extra_free, ..State::default() }),
             metrics,
         }
     }
 
+    /// Works like [`admit_as`](Self::admit_as) for a scan.
+    pub(crate) async fn admit(self: &Arc<Self>, tenant: &str) -> Result<QuerySlot> {
+        self.admit_as(tenant, Class::Scan).await
+    }
+
     /// Waits for a slot, which ends when it is dropped. Errors: `Exhausted` if too many queries are
     /// waiting, of `tenant` or in total.
-    pub(crate) async fn admit(self: &Arc<Self>, tenant: &str) -> Result<QuerySlot> {
-        let Some(mut place) = self.enter(tenant)? else {
-            self.metrics.queue_seconds.observe(0.0);
-            return Ok(QuerySlot::begin(self.clone(), tenant));
+    pub(crate) async fn admit_as(
+        self: &Arc<Self>,
+        tenant: &str,
+        class: Class,
+    ) -> Result<QuerySlot> {
+        let mut place = match self.enter(tenant, class)? {
+            Entered::Running(slot) => {
+                self.metrics.queue_seconds.observe(0.0);
+                return Ok(QuerySlot::begin(self.clone(), tenant, slot));
+            }
+            Entered::Waiting(place) => place,
         };
         let watch = Stopwatch::start();
         let granted = (&mut place.slot_signal).await;
@@ -172,26 +277,34 @@ impl Queue {
         drop(place);
         // The channel closes without a message only if the queue itself is dropped.
         granted
-            .map(|()| QuerySlot::begin(self.clone(), tenant))
+            .map(|slot| QuerySlot::begin(self.clone(), tenant, slot))
             .map_err(|_| Error::unavailable("shutting down"))
     }
 
-    /// Takes a free slot and returns None, or returns a place in the queue.
-    fn enter<'a>(&'a self, tenant: &'a str) -> Result<Option<Place<'a>>> {
+    /// Takes a free slot, or a place in the queue.
+    fn enter<'a>(&'a self, tenant: &'a str, class: Class) -> Result<Entered<'a>> {
         let mut state = self.state.lock();
-        if state.has_slot_for(tenant) {
-            state.take_slot(tenant);
-            return Ok(None);
+        if let Some(slot) = state.free_slot(tenant, class) {
+            state.take_slot(tenant, slot);
+            return Ok(Entered::Running(slot));
         }
         let label = self.metrics.tenants.label(tenant);
-        let own = state.waiting.get(tenant).map_or(0, VecDeque::len);
+        let own = state.waiting.get(tenant).map_or(0, TenantQueue::len);
         if own >= self.waiting_max || state.waiting_count >= WAITING_MAX {
             self.metrics.discarded.with_label_values(&[label]).inc();
             return Err(Error::exhausted("job queue full"));
         }
-        let (number, slot_signal) = state.wait(tenant);
+        let (number, slot_signal) = state.wait(tenant, class);
         self.metrics.queue_length.with_label_values(&[label]).inc();
-        Ok(Some(Place { queue: self, tenant, label, number, slot_signal, has_slot: false }))
+        Ok(Entered::Waiting(Place {
+            queue: self,
+            tenant,
+            class,
+            label,
+            number,
+            slot_signal,
+            has_slot: false,
+        }))
     }
 
     /// Returns true if a tenant with fewer turns than `tenant` waits.
@@ -207,13 +320,13 @@ impl Queue {
     }
 
     /// Frees a slot of `tenant`, and starts the waiting queries that may run now.
-    fn end_slot(&self, tenant: &str) {
+    fn end_slot(&self, tenant: &str, slot: Slot) {
         let mut state = self.state.lock();
-        state.return_slot(tenant);
-        while let Some((tenant, next)) = state.next() {
+        state.return_slot(tenant, slot);
+        while let Some((tenant, next, slot)) = state.next() {
             // Sending fails if the client of this query has just left.
-            if next.granted.send(()).is_ok() {
-                state.take_slot(&tenant);
+            if next.granted.send(slot).is_ok() {
+                state.take_slot(&tenant, slot);
             }
         }
     }
@@ -224,29 +337,36 @@ impl Queue {
 pub(crate) struct QuerySlot {
     queue: Arc<Queue>,
     tenant: String,
+    slot: Slot,
 }
 
 impl QuerySlot {
-    fn begin(queue: Arc<Queue>, tenant: &str) -> Self {
+    fn begin(queue: Arc<Queue>, tenant: &str, slot: Slot) -> Self {
         queue.metrics.queries_running.inc();
-        Self { queue, tenant: tenant.to_owned() }
+        Self { queue, tenant: tenant.to_owned(), slot }
     }
 }
 
 impl Drop for QuerySlot {
     fn drop(&mut self) {
         self.queue.metrics.queries_running.dec();
-        self.queue.end_slot(&self.tenant);
+        self.queue.end_slot(&self.tenant, self.slot);
     }
+}
+
+enum Entered<'a> {
+    Running(Slot),
+    Waiting(Place<'a>),
 }
 
 /// A place in the queue. It is dropped when the query gets its slot, or when the client leaves.
 struct Place<'a> {
     queue: &'a Queue,
     tenant: &'a str,
+    class: Class,
     label: &'a str,
     number: u64,
-    slot_signal: oneshot::Receiver<()>,
+    slot_signal: oneshot::Receiver<Slot>,
     has_slot: bool,
 }
 
@@ -256,11 +376,11 @@ impl Drop for Place<'_> {
         if self.has_slot {
             return;
         }
-        self.queue.state.lock().leave(self.tenant, self.number);
+        self.queue.state.lock().leave(self.tenant, self.class, self.number);
         // If a slot was given in this moment, pass it on. Otherwise it would be lost.
         self.slot_signal.close();
-        if self.slot_signal.try_recv().is_ok() {
-            self.queue.end_slot(self.tenant);
+        if let Ok(slot) = self.slot_signal.try_recv() {
+            self.queue.end_slot(self.tenant, slot);
         }
     }
 }
@@ -296,7 +416,11 @@ mod tests {
 
     /// Returns a query that waits because all turns are in use.
     fn waiting<'a>(queue: &'a Arc<Queue>, tenant: &'a str) -> Asking<'a> {
-        let mut asking: Asking<'a> = Box::pin(queue.admit(tenant));
+        waiting_as(queue, tenant, Class::Scan)
+    }
+
+    fn waiting_as<'a>(queue: &'a Arc<Queue>, tenant: &'a str, class: Class) -> Asking<'a> {
+        let mut asking: Asking<'a> = Box::pin(queue.admit_as(tenant, class));
         assert!(asking.as_mut().now_or_never().is_none());
         asking
     }
@@ -308,6 +432,57 @@ mod tests {
             (0, 0, 0, 0)
         );
         assert_eq!((queue.metrics.queries_running.get(), state.held.len()), (0, 0));
+        let extra = state.running_max / EXTRA_DIVISOR;
+        assert_eq!((state.extra_free, state.lookup_round_robin.len()), (extra, 0));
+    }
+
+    /// Passes one slot on until all of `asking` have had it. Returns their positions in that order.
+    fn served(mut slot: QuerySlot, asking: Vec<Asking<'_>>) -> Vec<usize> {
+        let (mut asking, mut order): (Vec<_>, _) =
+            (asking.into_iter().enumerate().collect(), vec![]);
+        while !asking.is_empty() {
+            drop(slot);
+            let mut polled = asking.iter_mut().enumerate();
+            let (at, next) =
+                polled.find_map(|(at, it)| Some((at, it.1.as_mut().now_or_never()?))).unwrap();
+            slot = next.unwrap();
+            order.push(asking.remove(at).0);
+        }
+        order
+    }
+
+    #[test]
+    fn lookups_overtake_scans_without_starving_them() {
+        let queue = queue(1, 20);
+        let running = queue.admit("a").now_or_never().unwrap().unwrap();
+        let classes = [[Class::Scan; 3].as_slice(), &[Class::Lookup; 9]].concat();
+        let asking = classes.into_iter().map(|class| waiting_as(&queue, "a", class)).collect();
+        assert_eq!(served(running, asking), [3, 4, 5, 6, 0, 7, 8, 9, 10, 1, 11, 2]);
+        assert_idle(&queue);
+    }
+
+    #[test]
+    fn lookups_take_no_turn_of_another_tenant() {
+        let queue = queue(1, 20);
+        let running = queue.admit("a").now_or_never().unwrap().unwrap();
+        let mut asking = Vec::from([(); 3].map(|()| waiting_as(&queue, "a", Class::Lookup)));
+        asking.extend([(); 2].map(|()| waiting(&queue, "b")));
+        assert_eq!(served(running, asking), [0, 3, 1, 4, 2]);
+        assert_idle(&queue);
+    }
+
+    #[test]
+    fn lookups_run_in_extra_slots_while_scans_hold_all_others() {
+        let queue = queue(10, 20);
+        let scans = [(); 10].map(|()| queue.admit("a").now_or_never().unwrap().unwrap());
+        let mut scan = waiting(&queue, "a");
+        let running = queue.admit_as("a", Class::Lookup).now_or_never().unwrap().unwrap();
+        drop(waiting_as(&queue, "gone", Class::Lookup));
+        let asking = ["a", "a", "b"].map(|tenant| waiting_as(&queue, tenant, Class::Lookup));
+        assert_eq!(served(running, asking.into()), [0, 2, 1]);
+        assert!(scan.as_mut().now_or_never().is_none(), "a scan gets no extra slot");
+        drop((scans, scan));
+        assert_idle(&queue);
     }
 
     #[test]

@@ -29,7 +29,7 @@ use crate::{
     answer_memory::Measured,
     logfmt, merge,
     progress::{ClientProgress, Found, PartSender, ReadSoFar, progress_of},
-    queue::QuerySlot,
+    queue::{Class, QuerySlot},
     settings::QueryLimits,
     window::{Times, search_window},
 };
@@ -108,19 +108,29 @@ impl Frontend {
         tenants: &Tenants,
         ask: impl Fn(TenantId) -> F,
     ) -> Result<Vec<T>> {
-        let (answers, _slot) = self.for_each_tenant_keeping_slot(tenants, ask).await?;
+        let _slot = self.queue.admit(&tenants.name()).await?;
+        ask_each(tenants, ask).await
+    }
+
+    /// Works like [`for_each_tenant`](Self::for_each_tenant) for a [lookup](Class::Lookup).
+    pub(crate) async fn look_up<T, F: Future<Output = Result<T>>>(
+        &self,
+        tenants: &Tenants,
+        ask: impl Fn(TenantId) -> F,
+    ) -> Result<Vec<T>> {
+        let (answers, _slot) = self.look_up_keeping_slot(tenants, ask).await?;
         Ok(answers)
     }
 
-    /// Works like [`for_each_tenant`](Self::for_each_tenant) but also returns the slot. For large
+    /// Works like [`look_up`](Self::look_up) but also returns the slot. For large
     /// answers: keep the slot until the answer is written, so that not too many of them are in
     /// memory.
-    async fn for_each_tenant_keeping_slot<T, F: Future<Output = Result<T>>>(
+    async fn look_up_keeping_slot<T, F: Future<Output = Result<T>>>(
         &self,
         tenants: &Tenants,
         ask: impl Fn(TenantId) -> F,
     ) -> Result<(Vec<T>, QuerySlot)> {
-        let slot = self.queue.admit(&tenants.name()).await?;
+        let slot = self.queue.admit_as(&tenants.name(), Class::Lookup).await?;
         Ok((ask_each(tenants, ask).await?, slot))
     }
 
@@ -258,7 +268,7 @@ impl Frontend {
             let request = request.clone();
             async move { self.queries.trace_by_id(&tenant, request).await }
         };
-        let (results, slot) = self.for_each_tenant_keeping_slot(tenants, ask).await?;
+        let (results, slot) = self.look_up_keeping_slot(tenants, ask).await?;
         Ok((merge::trace::merge(results), slot))
     }
 
@@ -278,7 +288,7 @@ impl Frontend {
                 )
             }
         };
-        let (results, slot) = self.for_each_tenant_keeping_slot(tenants, ask).await?;
+        let (results, slot) = self.look_up_keeping_slot(tenants, ask).await?;
         let (first, second) = results.into_iter().unzip();
         Ok(([merge::trace::merge(first), merge::trace::merge(second)], slot))
     }

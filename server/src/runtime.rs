@@ -1,6 +1,6 @@
 //! The runtimes. Network and storage run on one, queries and their answers on two others, so that a
-//! heavy query does not delay an acknowledgement. Rules and compaction jobs each have their own, so that
-//! they wait for no query.
+//! heavy query does not delay an acknowledgement. Lookups, rules and compaction jobs each have their
+//! own, so that they wait for no scan.
 
 use std::sync::OnceLock;
 
@@ -52,6 +52,13 @@ pub fn query() -> Result<Runtime> {
 pub fn api() -> Result<Handle> {
     static API: OnceLock<Result<Runtime>> = OnceLock::new();
     lasting(&API, "api", || {})
+}
+
+/// Returns the threads for traces by id, and for the names and values of attributes. On the query
+/// threads, each step of theirs would wait behind all running scans. They last as long as the process.
+pub fn lookups() -> Result<Handle> {
+    static LOOKUPS: OnceLock<Result<Runtime>> = OnceLock::new();
+    lasting(&LOOKUPS, "lookup", || {})
 }
 
 /// Returns the threads for rules and their queries. They last as long as the process.

@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 use skein_proto::otlp::common::v1::any_value;
 
 use crate::support::{
-    harness::{Compression, Reply, Server, Transport, merge, nothing_is_cut, wait},
+    harness::{
+        Compression, PATIENCE, Reply, Server, Transport, merge, nothing_is_cut, spawn, until, wait,
+    },
     otlp::{self, attribute, text},
 };
 
@@ -71,4 +73,31 @@ fn the_slowest_spans_come_with_all_columns_in_little_memory() {
     }
     let peak = server.client().metric("skein_engine_memory_peak_bytes").unwrap();
     assert!(peak < MEMORY_BYTES as f64 / 4.0, "{peak}");
+}
+
+#[test]
+fn traces_and_dropdowns_are_answered_while_scans_hold_all_slots() {
+    let server = start(json!({ "max_concurrent_queries": 10 }));
+    let (client, trace) = (server.client(), [7; 16]);
+    let request = otlp::request("shop", vec![otlp::span(trace, 1, 0, "work", START, 1)]);
+    wait(client.send(Transport::HttpProtobuf, Compression::None, TENANT, &request)).unwrap();
+    let endless = [("q", "SELECT sum(value % 7) FROM range(1000000000000000)")];
+    let scans = [(); 11].map(|()| {
+        let client = client.clone();
+        spawn(async move { client.get(TENANT, "/api/sql", &endless).await })
+    });
+    let waiting = || client.metric("tempo_query_frontend_queue_length");
+    until("two scans to wait", PATIENCE, || waiting() == Some(2.0));
+    let id = otlp::hex(&trace);
+    for path in [
+        &format!("/api/v2/traces/{id}"),
+        &format!("/jaeger/api/traces/{id}"),
+        "/api/v2/search/tags",
+        "/api/v2/search/tag/name/values",
+        "/jaeger/api/services",
+    ] {
+        assert_eq!(wait(client.get(TENANT, path, &[])).status, 200, "{path}");
+    }
+    assert_eq!(waiting(), Some(2.0));
+    scans.iter().for_each(|scan| scan.abort());
 }

@@ -29,7 +29,7 @@ use crate::{
             OUTLINE, READ, RELEASE, STORED_TAGS, TAG_NAMES, TAG_VALUES, TRACE, TRACES, name_logs,
         },
         push_service::PushService,
-        threads::{QueryThreads, RULE_HEADER},
+        threads::{QueryThreads, RULE_HEADER, Work},
     },
     metrics::WorkerMetrics,
 };
@@ -56,9 +56,12 @@ impl ActionService {
     }
 
     async fn answer(&self, request: Request<Action>) -> StatusResult<Pieces> {
-        // Other questions are short, and must not get the older view of live spans that rules share.
-        let is_of_rule = [ANALYSIS, READ].contains(&request.get_ref().r#type.as_str())
-            && request.metadata().contains_key(RULE_HEADER);
+        let kind = match request.get_ref().r#type.as_str() {
+            // Other questions are short, and must not get the older view of live spans that rules share.
+            ANALYSIS | READ if request.metadata().contains_key(RULE_HEADER) => Work::Rule,
+            TRACE | TAG_NAMES | TAG_VALUES | STORED_TAGS => Work::Lookup,
+            _ => Work::Query,
+        };
         let Action { r#type: action, body } = request.into_inner();
         let (name, answer) = if action == PUSH {
             // Stay on the threads of the port, so that a heavy query cannot delay the answer.
@@ -77,7 +80,7 @@ impl ActionService {
                 let unknown = || Status::unimplemented(format!("unknown action '{action}'"));
                 live.answer(&action, body).await.ok_or_else(unknown)
             };
-            self.threads.run(is_of_rule, answering).await?
+            self.threads.run(kind, answering).await?
         };
         self.metrics.answered(name, answer.is_err());
         answer.map_err(|error| to_status(&error))

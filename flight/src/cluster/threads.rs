@@ -2,7 +2,8 @@
 //!
 //! The port of a worker also takes the spans that distributors send. A heavy query must not delay
 //! their acknowledgement. And a query may be nested so deeply that it needs the large stacks of the
-//! query threads. The plans and analyses of rules run on further threads, apart from dashboards.
+//! query threads. Lookups and the plans and analyses of rules run on further threads, apart from
+//! dashboards.
 
 use std::{
     future::pending,
@@ -32,21 +33,34 @@ pub(super) fn with_rule_header(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
+/// Says on which threads work runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Query,
+    Lookup,
+    Rule,
+}
+
 /// The threads for queries. None means those of the caller.
 #[derive(Debug, Clone, Default)]
 pub struct QueryThreads {
     pub(super) queries: Option<Handle>,
+    pub(super) lookups: Option<Handle>,
     pub(super) rules: Option<Handle>,
 }
 
 impl QueryThreads {
     /// Runs `work`. Dropping the future stops it.
-    pub async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
-        is_of_rule: bool,
+        kind: Work,
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        let threads = if is_of_rule { &self.rules } else { &self.queries };
+        let threads = match kind {
+            Work::Query => &self.queries,
+            Work::Lookup => &self.lookups,
+            Work::Rule => &self.rules,
+        };
         let Some(threads) = threads else { return work.await };
         let mut task = JoinSet::new();
         task.spawn_on(work, threads);
@@ -86,8 +100,9 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let is_of_rule = request.headers().contains_key(RULE_HEADER);
+        let kind =
+            if request.headers().contains_key(RULE_HEADER) { Work::Rule } else { Work::Query };
         let (answer, threads) = (self.service.call(request), self.threads.clone());
-        Box::pin(async move { threads.run(is_of_rule, answer).await })
+        Box::pin(async move { threads.run(kind, answer).await })
     }
 }

@@ -101,9 +101,10 @@ impl WorkerNode {
         Self { copies: Some(copies), ..self }
     }
 
-    /// Runs queries and rules on these threads instead of those that serve the port.
-    pub fn with_query_threads(self, queries: Handle, rules: Handle) -> Self {
-        Self { threads: QueryThreads { queries: Some(queries), rules: Some(rules) }, ..self }
+    /// Runs queries, lookups and rules on these threads instead of those that serve the port.
+    pub fn with_query_threads(self, queries: Handle, lookups: Handle, rules: Handle) -> Self {
+        let [queries, lookups, rules] = [queries, lookups, rules].map(Some);
+        Self { threads: QueryThreads { queries, lookups, rules }, ..self }
     }
 
     /// Returns the services of this worker, for a server that has more of them.

@@ -8,7 +8,7 @@ use skein_query::{MetricsRequest, TagValuesRequest, ValueLimits};
 use skein_traceql::SpansetExpr;
 
 use super::{filter, text_of};
-use crate::{Frontend, merge};
+use crate::{Frontend, merge, queue::Class};
 
 /// The end of the time in which operations are counted, the year 2100. It never changes, so the
 /// cached series of row groups serve each request.
@@ -40,7 +40,7 @@ pub(super) async fn services(frontend: &Frontend, tenants: &Tenants) -> Result<N
         let request = TagValuesRequest { tag, filter: None, window: None, limits };
         frontend.queries.tag_values(&tenant, request, None).await
     };
-    let values = merge::tags::values(frontend.for_each_tenant(tenants, ask).await?, limits).values;
+    let values = merge::tags::values(frontend.look_up(tenants, ask).await?, limits).values;
     let texts = values.into_iter().filter(|it| it.r#type == "string" && !it.value.is_empty());
     Ok(sorted_and_cut(texts.map(|it| it.value).collect(), bytes_max, String::len))
 }
@@ -61,7 +61,7 @@ pub(super) async fn operations(
     let query = format!("{spans} | count_over_time() by (name, kind)");
     frontend.check_query_size(&query)?;
     let request = MetricsRequest::new(query, Intervals::of_instant(0, END_UNIX_NANO)?);
-    let _slot = frontend.queue.admit(&tenants.name()).await?;
+    let _slot = frontend.queue.admit_as(&tenants.name(), Class::Lookup).await?;
     let counted = frontend.queries.metrics_of_tenants(tenants.ids(), request, None).await?;
     let has_spans = |series: &&TimeSeries| series.samples.iter().any(|sample| sample.value > 0.0);
     let operation = |series: &TimeSeries| {

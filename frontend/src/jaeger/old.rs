@@ -27,6 +27,7 @@ use super::{
 use crate::{
     Frontend,
     http::{HttpError, Params},
+    queue::Class,
     service::only_tenant,
     window::Times,
 };
@@ -91,7 +92,7 @@ pub(super) async fn trace(
     params: Params,
 ) -> Result<Response, HttpError> {
     let wanted = Wanted::by_ids(std::iter::once(id.as_str()), times(&params)?)?;
-    let reader = TraceReader::begin(&frontend, &tenants).await?;
+    let reader = TraceReader::begin(&frontend, &tenants, Class::Lookup).await?;
     let (answer, missing) = written(&frontend, &reader, wanted, &params).await?;
     if !missing.is_empty() {
         return Err(Error::not_found(NOT_FOUND).into());
@@ -119,7 +120,8 @@ pub(super) async fn search(
     let search = (by_ids.count() == 0)
         .then(|| Search::new(&frontend, &tenants, &conditions(&params)?, times, limit))
         .transpose()?;
-    let reader = TraceReader::begin(&frontend, &tenants).await?;
+    let class = if search.is_some() { Class::Scan } else { Class::Lookup };
+    let reader = TraceReader::begin(&frontend, &tenants, class).await?;
     let wanted = match search {
         Some(search) => reader.find(&search).await?,
         None => by_ids,

@@ -36,7 +36,7 @@ use crate::{
     Frontend,
     http::HttpError,
     merge,
-    queue::QuerySlot,
+    queue::{Class, QuerySlot},
     service::ask_each,
     window::{Times, trace_window},
 };
@@ -169,8 +169,16 @@ pub(super) struct TraceReader<'a> {
 
 impl<'a> TraceReader<'a> {
     /// Waits for a slot. Errors: `Exhausted` if the queue is full.
-    pub(super) async fn begin(frontend: &'a Frontend, tenants: &'a Tenants) -> Result<Self> {
-        Ok(Self { frontend, tenants, _slot: frontend.queue.admit(&tenants.name()).await? })
+    pub(super) async fn begin(
+        frontend: &'a Frontend,
+        tenants: &'a Tenants,
+        class: Class,
+    ) -> Result<Self> {
+        Ok(Self {
+            frontend,
+            tenants,
+            _slot: frontend.queue.admit_as(&tenants.name(), class).await?,
+        })
     }
 
     /// Returns the newest matching traces. Errors: those of searches; `Invalid` if all are wanted

@@ -25,6 +25,7 @@ use super::{
 use crate::{
     Frontend,
     http::{HttpError, Params},
+    queue::Class,
     trace_pieces::TracePieces,
     window::Times,
 };
@@ -81,7 +82,7 @@ pub(super) async fn trace(
     let (start, end) = (params::time(&params, START)?, params::time(&params, END)?);
     let wanted = Wanted::by_ids(std::iter::once(id.as_str()), Times { start, end, since: None })?;
     let is_raw = params::flag(&params, &["rawTraces", "raw_traces"])?;
-    let reader = TraceReader::begin(&frontend, &tenants).await?;
+    let reader = TraceReader::begin(&frontend, &tenants, Class::Lookup).await?;
     written(&frontend, &reader, wanted, is_raw).await
 }
 
@@ -92,7 +93,7 @@ pub(super) async fn search(
 ) -> Result<Response, HttpError> {
     let search = search_of(&frontend, &tenants, &params)?;
     let is_raw = params::flag(&params, &["query.rawTraces", "query.raw_traces"])?;
-    let reader = TraceReader::begin(&frontend, &tenants).await?;
+    let reader = TraceReader::begin(&frontend, &tenants, Class::Scan).await?;
     let wanted = reader.find(&search).await?;
     written(&frontend, &reader, wanted, is_raw).await.map_err(traces::with_advice)
 }
@@ -103,7 +104,7 @@ pub(super) async fn summaries(
     params: Params,
 ) -> Result<Response, HttpError> {
     let search = search_of(&frontend, &tenants, &params)?;
-    let reader = TraceReader::begin(&frontend, &tenants).await?;
+    let reader = TraceReader::begin(&frontend, &tenants, Class::Scan).await?;
     // The results of a search do not tell how many spans lack their parent.
     let mut traces = reader.fetch(reader.find(&search).await?);
     let mut answer = frontend.response_body();

@@ -137,7 +137,7 @@ impl Frontend {
             for window in windows {
                 let request = TagNamesRequest { scope, filter: input.filter.clone(), window };
                 let results = self
-                    .for_each_tenant(tenants, |tenant| {
+                    .look_up(tenants, |tenant| {
                         let (request, progress) = (request.clone(), progress_of(&client, &tenant));
                         async move { self.queries.tag_names(&tenant, request, progress.as_ref()).await }
                     })
@@ -225,7 +225,7 @@ impl Frontend {
                     limits,
                 };
                 let results = self
-                    .for_each_tenant(tenants, |tenant| {
+                    .look_up(tenants, |tenant| {
                         let (request, progress) = (request.clone(), progress_of(&client, &tenant));
                         async move { self.queries.tag_values(&tenant, request, progress.as_ref()).await }
                     })

@@ -153,7 +153,11 @@ pub(super) async fn open(
         worker_metrics,
     )?
     .with_copies(Arc::new(copies))
-    .with_query_threads(shared.query.clone(), crate::runtime::rules()?);
+    .with_query_threads(
+        shared.query.clone(),
+        shared.lookups.clone(),
+        crate::runtime::rules()?,
+    );
     if let (Some(own), Some(filter)) = (&ingester, filter) {
         let sink = generator::with_generator(&generator, own.ingester.clone());
         let sink = filter.before(sink, metrics.clone());

@@ -106,6 +106,8 @@ pub struct ProcessContext {
     /// The threads for queries and scheduling. The network, the log and live spans have other
     /// threads, see [`runtime`](crate::runtime).
     pub query: tokio::runtime::Handle,
+    /// The threads for traces by id, and for the names and values of attributes.
+    pub lookups: tokio::runtime::Handle,
     /// The threads for rules and their queries. None without `ruler.directory`.
     pub rules: Option<tokio::runtime::Handle>,
     /// The memory of all queries, once the engine exists. The API counts its answers in it.
@@ -211,6 +213,7 @@ async fn serve(
     let shared = Arc::new(ProcessContext {
         query_memory: OnceLock::new(),
         readiness: Readiness::default(),
+        lookups: runtime::lookups()?,
         rules: settings.ruler.is_on().then(runtime::rules).transpose()?,
         settings,
         registry,

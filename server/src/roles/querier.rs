@@ -67,16 +67,18 @@ fn services(
     service: Arc<impl QueryService + SqlService + AnalysisService>,
     poller: Option<Arc<Poller>>,
 ) -> Querier {
-    let on = |threads: &Handle, for_rules| {
+    let on = |threads: &Handle, lookups: &Handle, for_rules| {
         let queries = Arc::new(OnQueryThreads {
             engine: service.clone(),
             threads: threads.clone(),
+            lookups: lookups.clone(),
             overrides: shared.overrides.clone(),
             poller: poller.clone(),
         });
         Querier { sql: queries.clone(), analysis: queries.clone(), queries, for_rules }
     };
-    on(&shared.query, shared.rules.as_ref().map(|threads| Box::new(on(threads, None))))
+    let for_rules = shared.rules.as_ref().map(|threads| Box::new(on(threads, threads, None)));
+    on(&shared.query, &shared.lookups, for_rules)
 }
 
 /// Creates an engine over the blocks of `storage` and the `live` spans of this process. Errors:
@@ -128,17 +130,28 @@ fn engine_settings(shared: &ProcessContext) -> EngineSettings {
 struct OnQueryThreads<S> {
     engine: Arc<S>,
     threads: Handle,
+    lookups: Handle,
     overrides: Arc<Overrides>,
     /// None in a cluster, whose coordinator checks the list of blocks itself.
     poller: Option<Arc<Poller>>,
 }
 
 impl<S> OnQueryThreads<S> {
+    /// Works like [`query_on`](Self::query_on) with the threads for scans.
+    async fn query<T: Send + 'static>(
+        &self,
+        tenants: Vec<TenantId>,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        self.query_on(&self.threads, tenants, Box::pin(work)).await
+    }
+
     /// Runs `work`, a query of the blocks of `tenants`, after refreshing their views if they are old.
     /// Errors: `Unavailable` if a tenant's blocks could not be read since the start, as an answer
     /// would lack them; and those of `work`.
-    async fn query<T: Send + 'static>(
+    async fn query_on<T: Send + 'static>(
         &self,
+        threads: &Handle,
         tenants: Vec<TenantId>,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
@@ -147,10 +160,12 @@ impl<S> OnQueryThreads<S> {
             ErrorKind::NotFound => Error::unavailable(error.to_string()),
             _ => error,
         };
-        let Some(poller) = &self.poller else { return self.run(work).await.map_err(of_store) };
+        let Some(poller) = &self.poller else {
+            return Self::run(threads, work).await.map_err(of_store);
+        };
         let refreshes: Vec<_> = tenants.iter().map(|it| poller.refresh_if_old(it)).collect();
         try_join_all(refreshes).await?;
-        let result = self.run(work).await;
+        let result = Self::run(threads, work).await;
         let kind = result.as_ref().err().map(Error::kind);
         if matches!(kind, Some(ErrorKind::NotFound | ErrorKind::Data)) {
             // Somebody may have removed or restored a block since the view was read.
@@ -160,13 +175,13 @@ impl<S> OnQueryThreads<S> {
     }
 
     async fn run<T: Send + 'static>(
-        &self,
+        threads: &Handle,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let stop = Stop::default();
         let _waiting = stop.on_drop();
         let mut task = JoinSet::new();
-        task.spawn_on(stop.scope(work), &self.threads);
+        task.spawn_on(stop.scope(work), threads);
         match task.join_next().await {
             Some(Ok(result)) => result,
             Some(Err(error)) => Err(Error::internal("running a query").with_source(error)),
@@ -179,8 +194,10 @@ impl<S> OnQueryThreads<S> {
 impl<S: QueryService> QueryService for OnQueryThreads<S> {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
         let (engine, tenant) = (self.engine.clone(), tenant.clone());
-        self.query(vec![tenant.clone()], async move { engine.trace_by_id(&tenant, request).await })
-            .await
+        self.query_on(&self.lookups, vec![tenant.clone()], async move {
+            engine.trace_by_id(&tenant, request).await
+        })
+        .await
     }
 
     async fn search(
@@ -243,7 +260,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         progress: Option<&Progress<TagNames>>,
     ) -> Result<TagNames> {
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
-        self.query(vec![tenant.clone()], async move {
+        self.query_on(&self.lookups, vec![tenant.clone()], async move {
             engine.tag_names(&tenant, request, progress.as_ref()).await
         })
         .await
@@ -256,7 +273,7 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         progress: Option<&Progress<TagValues>>,
     ) -> Result<TagValues> {
         let (engine, tenant, progress) = (self.engine.clone(), tenant.clone(), progress.cloned());
-        self.query(vec![tenant.clone()], async move {
+        self.query_on(&self.lookups, vec![tenant.clone()], async move {
             engine.tag_values(&tenant, request, progress.as_ref()).await
         })
         .await
