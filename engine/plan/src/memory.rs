@@ -4,13 +4,19 @@
 //! query that ran at that moment would be refused too, however little it needs. So each query has a
 //! pool of its own that counts what it holds, and the last part of the memory is only for queries
 //! that hold little. If the process evaluates rules, a further part is only for their queries.
+//!
+//! When the memory is full, the largest query gives way. A reservation cannot wait, so a much smaller
+//! query gets its memory at once, as an *overdraft* beyond the limit. The largest one is then refused
+//! whatever it asks for, and spills or fails. If it asks for nothing, it is [`evicted`].
 
 use std::{
     cell::Cell,
+    future::pending,
     sync::{
         Arc, Weak,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use datafusion::{
@@ -26,10 +32,11 @@ use datafusion::{
 use parking_lot::Mutex;
 use prometheus::{IntCounter, Registry};
 use skein_base::{
-    error::Result,
+    error::{Error, Result},
     memory::{self, Account, Pool},
     metrics::Register,
 };
+use tokio::sync::Notify;
 
 /// The limit divided by this number is the memory that only small queries may take.
 const KEPT_DIVISOR: usize = 16;
@@ -37,6 +44,10 @@ const KEPT_DIVISOR: usize = 16;
 const SMALL_DIVISOR: usize = 64;
 /// The limit divided by this number is the memory that only the queries of rules may take.
 const RULES_DIVISOR: usize = 8;
+/// The limit divided by this number is the largest overdraft.
+const OVERDRAFT_DIVISOR: usize = 4;
+/// The time that the largest query has to release memory, and that the others have to end.
+const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
 /// The memory that a query needs for each partition: a decoded row group, and its share of the
 /// groups or series.
@@ -96,6 +107,30 @@ impl Pools {
             Self::Same(pool) => pool.clone(),
         };
         Arc::new(RuntimeEnv { memory_pool, ..RuntimeEnv::default() })
+    }
+}
+
+/// Waits until the query of `pool` must end, because it keeps memory that smaller queries need.
+/// Returns the error for its client.
+pub async fn evicted(pool: Arc<dyn MemoryPool>) -> Error {
+    let Some(query) = pool.downcast_ref::<OneQuery>() else { return pending().await };
+    query.has_displaced.store(false, Relaxed);
+    loop {
+        query.must_release.notified().await;
+        let before = query.held.load(Relaxed);
+        tokio::time::sleep(EVICTION_GRACE).await;
+        let (all, held) = (&query.all, query.held.load(Relaxed));
+        let is_overdrawn = all.reserved() > all.limit - query.kept(held);
+        let is_needed = query.has_displaced.swap(false, Relaxed) || is_overdrawn;
+        if is_needed && held > before / 4 * 3 {
+            return Error::exhausted(format!(
+                "query memory limit exceeded: this query is the largest, with {} of {} \
+                 (query_frontend.max_memory_bytes), and other queries need the memory: read its \
+                 rows faster, narrow the query, or raise the limit",
+                human_readable_size(held),
+                human_readable_size(all.limit),
+            ));
+        }
     }
 }
 
@@ -160,12 +195,43 @@ struct OneQuery {
     all: Arc<QueryMemory>,
     held: AtomicUsize,
     is_of_rule: bool,
+    /// Tells that this query is the largest, and a smaller one has found the memory full.
+    must_release: Notify,
+    /// True if not even the overdraft was enough for the smaller one.
+    has_displaced: AtomicBool,
 }
 
 impl OneQuery {
     fn new(all: &Arc<QueryMemory>) -> Arc<Self> {
         let is_of_rule = is_thread_of_rules();
-        Arc::new(Self { all: all.clone(), held: AtomicUsize::new(0), is_of_rule })
+        Arc::new(Self {
+            all: all.clone(),
+            held: AtomicUsize::new(0),
+            is_of_rule,
+            must_release: Notify::new(),
+            has_displaced: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the bytes that this query must leave free while it holds `held`.
+    fn kept(&self, held: usize) -> usize {
+        let for_small = if self.all.is_small(held) { 0 } else { self.all.limit / KEPT_DIVISOR };
+        if self.is_of_rule { 0 } else { for_small + self.all.for_rules.load(Relaxed) }
+    }
+
+    /// Takes `additional` bytes, with which this query holds `held`, up to `ceiling` plus an overdraft.
+    /// Returns false if no query has to give way to this one, or the overdraft is too small.
+    fn overdraw(&self, additional: usize, held: usize, ceiling: usize) -> bool {
+        let Some((largest, its_bytes)) = self.all.largest() else { return false };
+        // Queries of similar size would only displace each other.
+        if !(self.is_of_rule || self.all.is_small(held) || held <= its_bytes / 2) {
+            return false;
+        }
+        let overdraft = its_bytes.min(self.all.limit / OVERDRAFT_DIVISOR);
+        let is_taken = self.all.take(additional, ceiling.saturating_add(overdraft)).is_ok();
+        largest.has_displaced.fetch_or(!is_taken, Relaxed);
+        largest.must_release.notify_waiters();
+        is_taken
     }
 }
 
@@ -192,12 +258,15 @@ impl MemoryPool for OneQuery {
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DataFusionResult<()> {
         let held = self.held.fetch_add(additional, Relaxed).saturating_add(additional);
-        let is_small = held <= self.all.limit / SMALL_DIVISOR;
-        let for_small = if is_small { 0 } else { self.all.limit / KEPT_DIVISOR };
-        let kept = if self.is_of_rule { 0 } else { for_small + self.all.for_rules.load(Relaxed) };
-        self.all.take(reservation, additional, kept).inspect_err(|_| {
-            self.held.fetch_sub(additional, Relaxed);
-        })
+        let kept = self.kept(held);
+        let ceiling = self.all.limit - kept;
+        match self.all.take(additional, ceiling) {
+            Err(taken) if !self.overdraw(additional, held, ceiling) => {
+                self.held.fetch_sub(additional, Relaxed);
+                Err(self.all.refuse(reservation, additional, taken, kept))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns what all queries hold, because scans decide by it how far they read ahead.
@@ -210,9 +279,8 @@ impl MemoryPool for OneQuery {
     }
 }
 
-/// The memory pool of a process. Requests are served in order of arrival. If a request does not
-/// fit, it is refused at once instead of waiting: two queries that wait for each other's memory
-/// would wait for ever.
+/// The memory pool of a process. A request is granted or refused at once: two queries that wait for
+/// each other's memory would wait for ever.
 #[derive(Debug)]
 pub struct QueryMemory {
     limit: usize,
@@ -256,44 +324,58 @@ impl QueryMemory {
         self.peak.load(Relaxed)
     }
 
-    /// Takes `additional` bytes if `kept` bytes stay free. Otherwise returns the error type that
-    /// DataFusion expects for a full pool. Its nodes that can spill to disk do so on this error.
-    fn take(
+    fn is_small(&self, held: usize) -> bool {
+        held <= self.limit / SMALL_DIVISOR
+    }
+
+    /// Returns the running query that holds the most, with its bytes. Rules and small queries never
+    /// give way.
+    fn largest(&self) -> Option<(Arc<OneQuery>, usize)> {
+        let running = self.running.lock();
+        let queries = running.iter().filter_map(Weak::upgrade).filter(|query| !query.is_of_rule);
+        let sized = queries.map(|query| (query.held.load(Relaxed), query));
+        let (held, query) = sized.max_by_key(|(held, _)| *held)?;
+        (!self.is_small(held)).then_some((query, held))
+    }
+
+    /// Takes `additional` bytes if the total stays within `ceiling`. Otherwise returns the total.
+    fn take(&self, additional: usize, ceiling: usize) -> Result<(), usize> {
+        let fits = |taken: usize| taken.checked_add(additional).filter(|&all| all <= ceiling);
+        let before = self.taken.fetch_update(Relaxed, Relaxed, fits)?;
+        self.peak.fetch_max(before + additional, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the error type that DataFusion expects for a full pool. Its nodes that can spill to
+    /// disk do so on this error.
+    fn refuse(
         &self,
         holder: &MemoryReservation,
         additional: usize,
+        taken: usize,
         kept: usize,
-    ) -> DataFusionResult<()> {
-        let fits =
-            |taken: usize| taken.checked_add(additional).filter(|&all| all <= self.limit - kept);
-        let before = self.taken.fetch_update(Relaxed, Relaxed, fits).map_err(|taken| {
-            self.refused.inc();
-            let kept = match kept {
-                0 => String::new(),
-                _ if self.for_rules.load(Relaxed) > 0 => {
-                    format!(
-                        "; the last {} are reserved for rules and small queries",
-                        human_readable_size(kept)
-                    )
-                }
-                _ => format!(
-                    "; the last {} are reserved for small queries",
+    ) -> DataFusionError {
+        self.refused.inc();
+        let kept = match kept {
+            0 => String::new(),
+            _ if self.for_rules.load(Relaxed) > 0 => {
+                format!(
+                    "; the last {} are reserved for rules and small queries",
                     human_readable_size(kept)
-                ),
-            };
-            DataFusionError::ResourcesExhausted(format!(
-                "query memory limit exceeded: {} needs {} more, and {} of {} \
+                )
+            }
+            _ => format!("; the last {} are reserved for small queries", human_readable_size(kept)),
+        };
+        DataFusionError::ResourcesExhausted(format!(
+            "query memory limit exceeded: {} needs {} more, and {} of {} \
                  (query_frontend.max_memory_bytes) are in use{kept}: narrow the query (a shorter \
                  time range, a stricter filter, fewer groups), retry when other queries have \
                  finished, or raise the limit",
-                holder.consumer().name(),
-                human_readable_size(additional),
-                human_readable_size(taken),
-                human_readable_size(self.limit),
-            ))
-        })?;
-        self.peak.fetch_max(before + additional, Relaxed);
-        Ok(())
+            holder.consumer().name(),
+            human_readable_size(additional),
+            human_readable_size(taken),
+            human_readable_size(self.limit),
+        ))
     }
 
     /// Returns how many requests were refused.
@@ -343,7 +425,8 @@ impl MemoryPool for QueryMemory {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DataFusionResult<()> {
-        self.take(reservation, additional, 0)
+        let taking = self.take(additional, self.limit);
+        taking.map_err(|taken| self.refuse(reservation, additional, taken, 0))
     }
 
     fn reserved(&self) -> usize {

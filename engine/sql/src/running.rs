@@ -51,11 +51,12 @@ struct Running {
 
 /// Runs the future `rows` on `threads`, and then the statement that this future has started. At
 /// most [`BATCHES_AHEAD`] batches wait for the reader; then the work pauses. The work ends if the
-/// rows are dropped or the time is over. Errors: those of `rows`, `Exhausted`, and `Internal` if
-/// the work panicked.
+/// rows are dropped, the time is over, or `evicted` returns an error. Errors: those of `rows`,
+/// `Exhausted`, and `Internal` if the work panicked.
 pub(super) async fn run_on(
     threads: &Handle,
     limits: SqlLimits,
+    evicted: impl Future<Output = Error> + Send + 'static,
     rows: impl Future<Output = Result<SqlRows>> + Send + 'static,
 ) -> Result<SqlRows> {
     let time = Time { limits, watch: Stopwatch::start() };
@@ -64,7 +65,7 @@ pub(super) async fn run_on(
     let (head, heard) = oneshot::channel();
     let (batches, taken) = mpsc::channel(BATCHES_AHEAD);
     let mut task = JoinSet::new();
-    task.spawn_on(stop.scope(hand_on(rows, head, batches)), threads);
+    task.spawn_on(stop.scope(hand_on(rows, evicted, head, batches)), threads);
     match time.bound(heard).await? {
         Ok(Ok((schema, cost))) => {
             let running = Running { batches: taken, task, time, _waiting: waiting };
@@ -84,6 +85,7 @@ type Head = (arrow::datatypes::SchemaRef, SqlCost);
 
 async fn hand_on(
     rows: impl Future<Output = Result<SqlRows>>,
+    evicted: impl Future<Output = Error>,
     head: oneshot::Sender<Result<Head>>,
     taker: mpsc::Sender<Result<arrow::record_batch::RecordBatch>>,
 ) {
@@ -98,11 +100,23 @@ async fn hand_on(
     if head.send(Ok((schema, cost))).is_err() {
         return;
     }
-    while let Some(batch) = batches.next().await {
-        let is_last = batch.is_err();
-        if taker.send(batch).await.is_err() || is_last {
-            return;
+    let taker = &taker;
+    let passing = async move {
+        while let Some(batch) = batches.next().await {
+            if taker.send(Ok(batch?)).await.is_err() {
+                break;
+            }
         }
+        Ok(())
+    };
+    let ended = tokio::select! {
+        biased;
+        error = evicted => Err(error),
+        ended = passing => ended,
+    };
+    // The memory of the statement is free by now, however long the reader takes.
+    if let Err(error) = ended {
+        let _ = taker.send(Err(error)).await;
     }
 }
 

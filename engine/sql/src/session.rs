@@ -74,7 +74,11 @@ use super::{
     wildcard,
     worker_memory::RunOptions,
 };
-use skein_plan::{deadline::ScanDeadline, memory::pool_over, stats::stats_of_plan};
+use skein_plan::{
+    deadline::ScanDeadline,
+    memory::{evicted, pool_over},
+    stats::stats_of_plan,
+};
 
 /// The name of the catalog that contains the tenant's tables.
 pub const CATALOG: &str = "skein";
@@ -556,7 +560,8 @@ impl SqlStatement {
         Box::pin(async move {
             match self.threads.take() {
                 Some(threads) => {
-                    running::run_on(&threads, self.limits, self.noting(parameters)).await
+                    let evicted = evicted(self.parts.runtime.memory_pool.clone());
+                    running::run_on(&threads, self.limits, evicted, self.noting(parameters)).await
                 }
                 None => self.noting(parameters).await,
             }

@@ -10,6 +10,7 @@ use arrow::{
 use bytes::Bytes;
 use prometheus::proto::MetricFamily;
 use skein_base::{error::ErrorKind, memory::Reservation};
+use tokio::time::timeout;
 
 use super::*;
 
@@ -60,6 +61,39 @@ fn only_what_a_query_holds_now_decides_whether_it_is_small() {
 /// Returns an empty reservation of a new query that runs a plan.
 fn running(pools: &Pools) -> Reservation {
     Reservation::new("a query", &pool_over(pools.new_runtime().memory_pool.clone()))
+}
+
+#[test]
+fn the_largest_query_is_refused_and_not_the_one_that_asks_next() {
+    let pools = pools();
+    let [large, panel, other] = [(); 3].map(|()| running(&pools));
+    large.grow(5800).unwrap();
+    panel.grow(1000).unwrap();
+    assert!(large.grow(1).is_err());
+    let fits = [801, 800].map(|bytes| other.grow(bytes).is_ok());
+    assert_eq!(fits, [false, true], "the overdraft is a quarter of the limit");
+    running(&pools).grow(100).unwrap();
+    drop(large);
+    panel.grow(2000).unwrap();
+    other.grow(2200).unwrap();
+    assert!(other.grow(1).is_err(), "neither of two equal queries gives way");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_largest_query_is_evicted_only_if_its_memory_stays_needed() {
+    let pools = pools();
+    let pool = pools.new_runtime().memory_pool.clone();
+    let large = Reservation::new("a download", &pool_over(pool.clone()));
+    large.grow(5800).unwrap();
+    let mut eviction = Box::pin(evicted(pool));
+    let mut wait = async |graces: u32| timeout(EVICTION_GRACE * graces, &mut eviction).await.ok();
+    assert!(wait(5).await.is_none());
+    running(&pools).grow(1000).unwrap();
+    assert!(wait(5).await.is_none(), "the other query has ended");
+    running(&pools).grow(2000).unwrap_err();
+    let error = wait(2).await.unwrap();
+    assert_eq!(error.kind(), ErrorKind::Exhausted);
+    assert!(error.message().contains("this query is the largest"), "{error}");
 }
 
 #[test]
