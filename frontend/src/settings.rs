@@ -24,6 +24,10 @@ pub struct FrontendSettings {
     /// The most memory for all queries together. 0 means half of the memory of the machine or
     /// container.
     pub max_memory_bytes: u64,
+    /// The most bytes in the spill files of all statements together. 0 turns spilling off.
+    pub max_spill_bytes: u64,
+    /// The directory for spill files. Empty means `spill` beside the directory of the WAL.
+    pub spill_path: String,
     /// The longest TraceQL query in bytes.
     pub max_query_expression_size_bytes: usize,
     /// The longest time for a request, including the time in the queue. Over HTTP, only the time
@@ -70,6 +74,8 @@ impl Default for FrontendSettings {
             max_outstanding_per_tenant: 2000,
             max_concurrent_queries: 20,
             max_memory_bytes: 0,
+            max_spill_bytes: 10_000_000_000,
+            spill_path: String::new(),
             max_query_expression_size_bytes: 131_072,
             api_timeout: Duration::ZERO,
             query_end_cutoff: Duration::ZERO,

@@ -1,11 +1,15 @@
 //! Queries share the memory, the slots and the disk of a process.
 
+use std::path::Path;
+
+use arrow::{ipc::reader::StreamReader, util::display::array_value_to_string};
 use serde_json::{Value, json};
 use skein_proto::otlp::common::v1::any_value;
 
 use crate::support::{
     harness::{
-        Compression, PATIENCE, Reply, Server, Transport, merge, nothing_is_cut, spawn, until, wait,
+        Compression, PATIENCE, Reply, Server, Transport, merge, nothing_is_cut, plain_http, spawn,
+        until, wait,
     },
     otlp::{self, attribute, text},
 };
@@ -100,4 +104,111 @@ fn traces_and_dropdowns_are_answered_while_scans_hold_all_slots() {
     }
     assert_eq!(waiting(), Some(2.0));
     scans.iter().for_each(|scan| scan.abort());
+}
+
+/// Starts a download, and reads none of its rows.
+fn paused(server: &Server, statement: &str) -> reqwest::Response {
+    let url = format!("http://{}/api/sql", server.client().addresses.http);
+    let request = plain_http().get(url).query(&[("q", statement)]).header("X-Scope-OrgID", TENANT);
+    let response = wait(async { request.send().await }).unwrap();
+    assert_eq!(response.status(), 200, "{statement}");
+    response
+}
+
+fn spilled_bytes(server: &Server) -> f64 {
+    server.client().metric("skein_engine_spilled_bytes_total").unwrap()
+}
+
+fn until_nothing_is_held(server: &Server) {
+    until("memory and disk to be free", PATIENCE, || {
+        ["skein_engine_memory_reserved_bytes", "skein_engine_spill_bytes"]
+            .iter()
+            .all(|name| server.client().metric(name) == Some(0.0))
+    });
+}
+
+/// Starts a server that spills to `folder`.
+fn spilling_to(folder: &Path) -> Server {
+    start(json!({ "spill_path": folder }))
+}
+
+/// Returns a statement that sorts `rows` rows of about 200 bytes.
+fn long_sort(rows: usize) -> String {
+    format!("SELECT repeat(md5(value::text), 6) FROM range({rows}) ORDER BY value * 7919 % {rows}")
+}
+
+#[test]
+fn a_sorted_export_of_all_columns_spills() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = spilling_to(folder.path());
+    load_wide_rows(&server);
+    let reply = ask(&server, "SELECT * FROM spans ORDER BY duration_nanos", "arrow");
+    assert_eq!(reply.status, 200, "{}", reply.text());
+    let mut expected: Vec<u64> = (0..SPANS).collect();
+    expected.sort_by_key(|&at| duration(at));
+    let mut expected = expected.into_iter();
+    for batch in StreamReader::try_new(&reply.body[..], None).unwrap() {
+        let batch = batch.unwrap();
+        for (row, at) in (0..batch.num_rows()).zip(&mut expected) {
+            let cell = |name: &str| array_value_to_string(&batch[name], row).unwrap();
+            assert_eq!(cell("trace_id"), format!("{:032x}", at / 10 + 1));
+            assert_eq!(cell(&format!("span.n{}", at % TEAMS)), at.to_string());
+            assert_eq!(cell(&format!("span.url{}", at % TEAMS)), format!("/orders/{at}/items"));
+        }
+    }
+    assert_eq!(expected.next(), None);
+    assert!(spilled_bytes(&server) > 0.0);
+    until_nothing_is_held(&server);
+}
+
+#[test]
+fn many_groups_spill_and_are_counted_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = spilling_to(folder.path());
+    // Each group has two rows, far apart.
+    let long = "lpad((value % 100000)::text, 100, 'x')";
+    let dictionary = format!("arrow_cast({long}, 'Dictionary(Int32, Utf8)')");
+    for keys in [dictionary, format!("{long}, value % 2, value % 4")] {
+        let statement = format!(
+            "SELECT count(*) AS groups, min(n) AS least, sum(total) AS total FROM \
+             (SELECT count(*) AS n, sum(value) AS total FROM range(200000) GROUP BY {keys})"
+        );
+        let before = spilled_bytes(&server);
+        let expected = json!({ "groups": 100_000, "least": 2, "total": 19_999_900_000_u64 });
+        assert_eq!(rows(&server, &statement), [expected]);
+        assert!(spilled_bytes(&server) > before, "{keys}");
+    }
+    until_nothing_is_held(&server);
+}
+
+#[test]
+fn spill_files_have_no_name_and_are_gone_when_the_client_leaves() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = spilling_to(folder.path());
+    let download = paused(&server, &long_sort(150_000));
+    assert!(server.client().metric("skein_engine_spill_bytes") > Some(0.0));
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    drop(download);
+    until_nothing_is_held(&server);
+}
+
+#[test]
+fn a_statement_that_cannot_spill_is_refused_and_spans_are_still_stored() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (settings, reason) in [
+        (json!({ "spill_path": folder.path(), "max_spill_bytes": 100_000 }), "100000 bytes"),
+        (json!({ "spill_path": file.path().join("spill") }), "spill_path is unusable"),
+    ] {
+        let server = start(settings);
+        let reply = ask(&server, &long_sort(150_000), "csv");
+        let text = reply.text();
+        assert!(reply.status == 429 && text.starts_with("query memory limit exceeded"), "{text}");
+        assert!(text.contains(reason) && !text.contains("datafusion"), "{text}");
+        until_nothing_is_held(&server);
+        let request = otlp::request("shop", vec![otlp::span([7; 16], 1, 0, "work", START, 1)]);
+        wait(server.client().send(Transport::HttpProtobuf, Compression::None, TENANT, &request))
+            .unwrap();
+        assert_eq!(rows(&server, "SELECT name FROM spans ORDER BY 1"), [json!({ "name": "work" })]);
+    }
 }

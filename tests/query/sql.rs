@@ -481,8 +481,12 @@ fn raw_gzip(server: &Server, statement: &str) -> (String, Vec<u8>) {
 
 #[test]
 fn limits_of_the_tenant_apply_and_errors_name_their_key() {
-    let start =
-        |read: Value| Server::start(json!({ "overrides": { "defaults": { "read": read } } }));
+    let start = |read: Value| {
+        let in_memory = json!({ "max_spill_bytes": 0 });
+        Server::start(
+            json!({ "overrides": { "defaults": { "read": read } }, "query_frontend": in_memory }),
+        )
+    };
     let server = start(json!({ "max_sql_bytes": 50_000, "max_sql_memory_bytes": 20_000_000 }));
     load(&server, TENANT, 4);
     refused(

@@ -81,6 +81,7 @@ pub mod shard;
 pub mod shard_results;
 pub mod single_spans;
 pub mod spanset_scan;
+pub mod spill;
 pub mod stats;
 mod table_pruning;
 pub mod table_scan;

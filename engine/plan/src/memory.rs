@@ -13,7 +13,7 @@ use std::{
     cell::Cell,
     future::pending,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -37,6 +37,8 @@ use skein_base::{
     metrics::Register,
 };
 use tokio::sync::Notify;
+
+use crate::spill::SpillDisk;
 
 /// The limit divided by this number is the memory that only small queries may take.
 const KEPT_DIVISOR: usize = 16;
@@ -132,6 +134,11 @@ pub async fn evicted(pool: Arc<dyn MemoryPool>) -> Error {
             ));
         }
     }
+}
+
+/// Returns the disk to which the query of `pool` may spill.
+pub fn spill_disk(pool: &dyn MemoryPool) -> Option<Arc<SpillDisk>> {
+    pool.downcast_ref::<OneQuery>()?.all.disk.get().cloned()
 }
 
 /// Returns the pool of the query that runs in `context`.
@@ -290,6 +297,7 @@ pub struct QueryMemory {
     refused: IntCounter,
     /// The queries that run a plan. Other pools hold responses, open blocks and the like.
     running: Mutex<Vec<Weak<OneQuery>>>,
+    disk: OnceLock<Arc<SpillDisk>>,
 }
 
 impl QueryMemory {
@@ -301,12 +309,25 @@ impl QueryMemory {
         )
         .expect("the name is valid");
         let [taken, peak, for_rules] = [0; 3].map(AtomicUsize::new);
-        Self { limit, taken, peak, for_rules, refused, running: Mutex::default() }
+        Self {
+            limit,
+            taken,
+            peak,
+            for_rules,
+            refused,
+            running: Mutex::default(),
+            disk: OnceLock::new(),
+        }
     }
 
     /// Keeps a part of the memory for the queries of rules from now on.
     pub fn keep_for_rules(&self) {
         self.for_rules.store(self.limit / RULES_DIVISOR, Relaxed);
+    }
+
+    /// Lets statements spill to `disk` from now on.
+    pub fn spill_to(&self, disk: Arc<SpillDisk>) {
+        self.disk.get_or_init(|| disk);
     }
 
     /// Returns how many of `wanted` partitions a new query gets. They must fit into the free memory,

@@ -29,7 +29,10 @@ use skein_base::{
     memory::{Reservation, least_width},
 };
 use skein_blocks::native::writer::ROW_GROUP_ROWS;
-use skein_plan::memory::{PARTITION_BYTES, fitting_partitions};
+use skein_plan::{
+    memory::{PARTITION_BYTES, fitting_partitions, spill_disk},
+    spill::SpillDisk,
+};
 use tokio::time::timeout;
 
 use super::{
@@ -55,7 +58,7 @@ pub struct SqlLimits {
 
 impl SqlLimits {
     /// Returns the runtime for the statement. It is `runtime` with the memory limit, without object
-    /// stores and without spilling to disk. Errors: `Internal`.
+    /// stores and without files: only [guards](crate::guards) let nodes spill. Errors: `Internal`.
     pub(super) fn runtime(&self, runtime: &RuntimeEnv) -> Result<Arc<RuntimeEnv>> {
         let inner = runtime.memory_pool.clone();
         let pool: Arc<dyn MemoryPool> = match self.memory_bytes {
@@ -172,6 +175,11 @@ fn value_bytes(data: &ArrayData) -> u64 {
         _ => 0,
     };
     data.get_slice_memory_size().map_or(0, |bytes| bytes as u64) + views
+}
+
+/// Returns the disk to which the statement of `pool` may spill.
+pub(super) fn spill_disk_of(pool: &dyn MemoryPool) -> Option<Arc<SpillDisk>> {
+    spill_disk(pool.downcast_ref::<StatementMemory>().map_or(pool, |own| &*own.inner))
 }
 
 /// A memory pool that limits one statement and takes its memory from the pool of all queries.

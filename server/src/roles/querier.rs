@@ -12,6 +12,7 @@ use skein_base::{
 };
 use skein_catalog::poll::Poller;
 use skein_engine::{
+    plan::spill::{SpillDisk, SpillLimits, is_in_memory},
     service::{
         AnalysisService, Changes, Differences, DifferencesRequest, SqlService,
         engine::{Engine, EngineSettings},
@@ -36,6 +37,9 @@ use crate::{
 /// answer begins. If the gap between two ranges of an object is smaller than this, reading the gap
 /// is faster than sending another request.
 const BYTES_PER_WAIT: usize = 8 << 20;
+
+/// Spill files may take one part in this many of the file descriptors. Connections leave twice as many.
+const SPILL_FILES_DIVISOR: usize = 16;
 
 /// The query services over all spans.
 pub(crate) struct Querier {
@@ -93,6 +97,7 @@ pub(crate) fn engine(
         .with_prices(&shared.settings.llm.prices);
     engine.register(&shared.registry)?;
     engine.memory().register(&shared.registry)?;
+    engine.memory().spill_to(SpillDisk::new(spill_limits(shared), &shared.registry)?);
     shared.query_memory.get_or_init(|| engine.memory().clone());
     let engine = Arc::new(engine);
     shared.query.spawn({
@@ -100,6 +105,26 @@ pub(crate) fn engine(
         async move { engine.keep_caches_tidy().await }
     });
     Ok(engine)
+}
+
+fn spill_limits(shared: &ProcessContext) -> SpillLimits {
+    let (settings, wal) = (&shared.settings.query_frontend, &shared.settings.storage.trace.wal);
+    let folder = match settings.spill_path.as_str() {
+        "" => wal.path.with_file_name("spill"),
+        path => path.into(),
+    };
+    let mut bytes_max = settings.max_spill_bytes;
+    if bytes_max > 0 && settings.spill_path.is_empty() && is_in_memory(&folder) {
+        tracing::info!(
+            ?folder,
+            "SQL does not spill because this directory is in memory; set query_frontend.spill_path"
+        );
+        bytes_max = 0;
+    }
+    // The largest WAL, and a gigabyte for the blocks and the other files on the same disk.
+    let wal_bytes = (MemoryBudgets::of(&shared.settings).total_bytes / 3).max(1 << 30);
+    let files_max = skein_net::raise_open_files_limit() / SPILL_FILES_DIVISOR;
+    SpillLimits { folder, bytes_max, free_bytes_min: wal_bytes + (1 << 30), files_max }
 }
 
 fn engine_settings(shared: &ProcessContext) -> EngineSettings {

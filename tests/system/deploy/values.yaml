@@ -195,7 +195,7 @@ requests, disks and IPv6:
     Service/skein-gossip-ring/spec/ipFamilies: [IPv6]
     Service/skein-gossip-ring/spec/ipFamilyPolicy: PreferDualStack
   contains:
-    container/querier/args: ['disk_cache.max_bytes=750000000"']
+    container/querier/args: ['disk_cache.max_bytes=750000000"', 'max_spill_bytes=187500000"']
     container/ingester/args: ['disk_cache.max_bytes=536870912"', 'remote_write_queue_bytes=268435456"']
     ConfigMap/skein-gateway/data/nginx.conf: ["listen [::]:8080;", "listen [::]:4317;"]
     notes: [ingester.terminationGracePeriodSeconds is below 120]

@@ -79,6 +79,9 @@ chart assumes 1Gi, since a cluster may set such a limit by itself.
 {{- if and (ne $config.storage.trace.backend "local") (not $config.storage.trace.disk_cache) }}
 - -storage.trace.disk_cache.max_bytes={{ div $bytes 2 }}
 {{- end }}
+{{- if not (hasKey ($config.query_frontend | default dict) "max_spill_bytes") }}
+- -query_frontend.max_spill_bytes={{ div $bytes 8 }}
+{{- end }}
 {{- $generator := ($config.metrics_generator).storage | default dict }}
 {{- $sendsSeries := or (has "ingester" .component.roles) (and (has "query-frontend" .component.roles) $config.ruler) }}
 {{- if and $sendsSeries $generator.remote_write (not $generator.remote_write_queue_bytes) }}

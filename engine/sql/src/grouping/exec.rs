@@ -25,16 +25,17 @@ use datafusion::{
             AggregateExec, AggregateInputMode, AggregateMode, AggregateOutputMode,
             aggregate_expressions,
         },
-        metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet},
+        metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet, Time},
         stream::RecordBatchStreamAdapter,
     },
 };
-use futures::{TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
     groups::{Groups, ROWS_MAX},
     kinds_of_keys,
     pending::Pending,
+    spill::{Batches, Spill},
 };
 use crate::scan::slices;
 use skein_plan::node::unary_node;
@@ -65,6 +66,7 @@ const NEW_OBJECTS_BYTES_MAX: usize = 4 << 20;
 /// functions. The first step, which groups the rows of one partition, may return a group several
 /// times, since the last step merges them. **Order**: none. **Memory**: all groups, from the pool.
 /// The first step returns its groups so far if they take an eighth of the pool, or memory runs out.
+/// The last step [spills](super::spill).
 #[derive(Debug)]
 pub struct GroupByCodesExec {
     input: Arc<dyn ExecutionPlan>,
@@ -111,38 +113,62 @@ impl ExecutionPlan for GroupByCodesExec {
             MemoryLimit::Finite(limit) => limit / POOL_PARTS,
             _ => usize::MAX,
         };
-        let grouping = Grouping::new(aggregate, memory, bytes_max)?;
+        let mut grouping = Grouping::new(aggregate, memory, bytes_max)?;
+        if aggregate.mode().output_mode() == AggregateOutputMode::Final {
+            let partitions = self.properties.output_partitioning().partition_count();
+            grouping.spill = Spill::of(aggregate, &context, partitions);
+        }
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let batch_size = context.session_config().batch_size().max(1);
-        let parts = stream::try_unfold(
-            (Some(rows), grouping, metrics),
-            |(rows, mut grouping, metrics)| async move {
-                let Some(mut rows) = rows else { return Ok(None) };
-                let mut parts = Vec::new();
-                while let Some(batch) = rows.try_next().await? {
-                    let _timer = metrics.elapsed_compute().timer();
-                    parts = grouping.add(&batch)?;
-                    if !parts.is_empty() {
-                        break;
-                    }
-                }
-                let left = if parts.is_empty() {
-                    let _timer = metrics.elapsed_compute().timer();
-                    parts.push(grouping.take()?);
-                    None
-                } else {
-                    Some(rows)
-                };
-                parts.iter().for_each(|part| metrics.record_output(part.num_rows()));
-                Ok::<_, DataFusionError>(Some((parts, (left, grouping, metrics))))
-            },
-        );
-        let batches = parts.map_ok(move |parts| {
-            let batches = parts.into_iter().flat_map(move |part| slices(Some(part), batch_size));
-            stream::iter(batches.map(Ok))
-        });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten())))
+        let batches = grouped(rows, grouping, metrics.elapsed_compute().clone(), batch_size);
+        let batches = batches.inspect_ok(move |batch| metrics.record_output(batch.num_rows()));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
+}
+
+/// Returns the groups of `rows` in batches of `batch_size`, and adds the work to `time`.
+fn grouped(
+    rows: SendableRecordBatchStream,
+    grouping: Grouping,
+    time: Time,
+    batch_size: usize,
+) -> Batches {
+    let sliced = move |parts: Vec<RecordBatch>| -> Batches {
+        let batches = parts.into_iter().flat_map(move |part| slices(Some(part), batch_size));
+        stream::iter(batches.map(Ok)).boxed()
+    };
+    let start = (Some(rows), Some(grouping), time);
+    let parts = stream::try_unfold(start, move |(rows, grouping, time)| async move {
+        let (Some(mut rows), Some(mut grouping)) = (rows, grouping) else { return Ok(None) };
+        while let Some(batch) = rows.try_next().await? {
+            let parts = {
+                let _timer = time.timer();
+                grouping.add(&batch)?
+            };
+            if let Some(spill) = grouping.spill.take_if(|_| grouping.must_spill) {
+                let (results, groups) = (grouping.schema.clone(), grouping.groups.len());
+                let (first, memory) = grouping.become_first_step(spill.state_schema(&results)?)?;
+                let first = sliced(vec![first]).inspect(move |_| {
+                    let _until_the_last_batch = &memory;
+                });
+                let states = first.chain(grouped(rows, grouping, time.clone(), batch_size));
+                return Ok(Some((
+                    spill.merged(states.boxed(), results, groups)?,
+                    (None, None, time),
+                )));
+            }
+            if !parts.is_empty() {
+                return Ok(Some((sliced(parts), (Some(rows), Some(grouping), time))));
+            }
+        }
+        let last = {
+            let _timer = time.timer();
+            grouping.take()?
+        };
+        // The memory of `grouping` stays reserved until the last batch has left.
+        Ok::<_, DataFusionError>(Some((sliced(vec![last]), (None, Some(grouping), time))))
+    });
+    parts.try_flatten().boxed()
 }
 
 /// One function of an aggregation, with its state for each group.
@@ -251,6 +277,9 @@ struct Grouping {
     memory: MemoryReservation,
     /// The size from which the first step returns its groups.
     bytes_max: usize,
+    /// None in the first step, and if the process never spills.
+    spill: Option<Spill>,
+    must_spill: bool,
 }
 
 impl Grouping {
@@ -277,7 +306,23 @@ impl Grouping {
             by_row: false,
             memory,
             bytes_max,
+            spill: None,
+            must_spill: false,
         })
+    }
+
+    /// Turns the last step into one that returns states, with the columns `schema`. Returns the states
+    /// so far, and their memory.
+    fn become_first_step(&mut self, schema: SchemaRef) -> Result<(RecordBatch, MemoryReservation)> {
+        (self.mode, self.by_row) = match self.mode.input_mode() {
+            AggregateInputMode::Raw => (AggregateMode::Partial, false),
+            AggregateInputMode::Partial => (AggregateMode::PartialReduce, true),
+        };
+        self.schema = schema;
+        let memory = self.memory.take();
+        let states = self.take()?;
+        memory.resize(memory.size().min(states.get_array_memory_size()));
+        Ok((states, memory))
     }
 
     /// Adds the rows of `batch`. Returns groups for which there is no more room.
@@ -309,11 +354,15 @@ impl Grouping {
     }
 
     /// Returns true if the groups can stay, and false if they must be returned now. Errors:
-    /// `ResourcesExhausted` in the last step, which must return each group only once.
+    /// `ResourcesExhausted` in a last step that cannot spill: it must return each group only once.
     fn has_room(&mut self) -> Result<bool> {
         let memory = self.memory.try_resize(self.size());
         if self.mode.output_mode() == AggregateOutputMode::Final {
-            return memory.map(|()| true);
+            let is_due = |spill: &Spill| {
+                spill.is_due(self.groups.len(), self.memory.size(), memory.is_err())
+            };
+            self.must_spill = self.must_spill || self.spill.as_ref().is_some_and(is_due);
+            return if self.must_spill { Ok(true) } else { memory.map(|()| true) };
         }
         let seldom_repeat = self.mode.input_mode() == AggregateInputMode::Raw
             && self.rows >= ROWS_TRIED
@@ -329,6 +378,9 @@ impl Grouping {
     }
 
     fn of_each_row(&mut self, rows: &RecordBatch, keys: Vec<ArrayRef>) -> Result<RecordBatch> {
+        if self.mode.input_mode() == AggregateInputMode::Partial {
+            return Ok(rows.clone());
+        }
         let mut columns = keys;
         for function in &mut self.functions {
             columns.extend(function.of_each_row(rows)?);

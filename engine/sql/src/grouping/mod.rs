@@ -9,6 +9,7 @@ mod codes;
 mod exec;
 mod groups;
 mod pending;
+mod spill;
 #[cfg(test)]
 mod tests;
 mod texts;

@@ -15,7 +15,10 @@ use datafusion::{
     },
     physical_expr::expressions::Literal,
     physical_optimizer::PhysicalOptimizerRule,
-    physical_plan::aggregates::{AggregateExec, AggregateInputMode},
+    physical_plan::{
+        InputOrderMode,
+        aggregates::{AggregateExec, AggregateInputMode},
+    },
 };
 use skein_base::memory::Reservation;
 
@@ -23,6 +26,8 @@ use super::{
     Plan,
     expressions::Copies,
     node::{around, inspected, map_inputs, own_context},
+    spills::{self, Kind, SmallGroups},
+    yields::between_batches,
 };
 use crate::{sizes::check_aggregate, widths::Repeats};
 use skein_plan::memory::pool_of;
@@ -69,8 +74,17 @@ fn without_large_limit(node: &Plan) -> Option<Plan> {
         .then(|| Arc::new(aggregate.with_new_limit_options(None)) as Plan)
 }
 
+/// Guards an aggregation whose groups are known to be small, with batches of `rows` rows. It stands
+/// for one of `partitions` partitions.
+pub(crate) fn guarded_small_groups(node: Plan, rows: usize, partitions: usize) -> Result<Plan> {
+    aggregate(
+        map_inputs(node, |_, input| Ok(between_batches(input)))?,
+        Some(SmallGroups { rows, partitions }),
+    )
+}
+
 /// Guards an aggregation of DataFusion.
-pub(super) fn aggregate(node: Plan) -> Result<Plan> {
+pub(super) fn aggregate(node: Plan, small: Option<SmallGroups>) -> Result<Plan> {
     // A coordinator of an older version sends its plans unchecked.
     let node = without_large_limit(&node).unwrap_or(node);
     let Some(aggregate) = node.downcast_ref::<AggregateExec>() else { return Ok(node) };
@@ -102,12 +116,25 @@ pub(super) fn aggregate(node: Plan) -> Result<Plan> {
         key.data_type().is_nested() || matches!(key.data_type(), DataType::Dictionary(..))
     };
     let copies_keys = node.schema().fields().iter().take(keys.expr().len()).any(is_copied);
-    Ok(match (has_wide_results(aggregate), keys.expr().is_empty()) {
+    let is_wide = has_wide_results(aggregate);
+    if keys.expr().is_empty() {
         // The state becomes a single value first, and then a column.
-        (true, true) => reserving_times(guarded, 3),
-        (is_wide, _) if is_wide || copies_keys => reserving_times(guarded, 2),
-        _ => guarded,
-    })
+        return Ok(if is_wide { reserving_times(guarded, 3) } else { guarded });
+    }
+    let times = if is_wide || copies_keys { 2 } else { 1 };
+    // Each batch of a file would have the whole dictionary of a key.
+    let is_eager = small.is_some() || !copies_keys && has_small_states(aggregate)?;
+    spills::guard(guarded, Kind::Aggregate { is_eager, small, times }, Ok)
+}
+
+/// Returns true if no group can be large, and the node survives a refusal of memory.
+fn has_small_states(aggregate: &AggregateExec) -> Result<bool> {
+    let mut is_small = *aggregate.input_order_mode() == InputOrderMode::Linear;
+    for function in aggregate.aggr_expr() {
+        let states = function.state_fields()?;
+        is_small &= states.iter().all(|state| !Repeats::All.can_be_wide(state.data_type()));
+    }
+    Ok(is_small)
 }
 
 /// Guards a `GroupByCodesExec`. It reads the guarded input of the aggregation below it.
@@ -140,11 +167,16 @@ fn reserve_best(input: Plan, groups: usize, copies: Copies) -> Plan {
 /// Lets each byte that `node` reserves count `times` times, so that there is room for its copies.
 fn reserving_times(node: Plan, times: usize) -> Plan {
     around(node, move |node, partition, context| {
-        let memory_pool = Arc::new(MultipliedPool { inner: context.memory_pool().clone(), times });
+        let memory_pool = multiplied(context.memory_pool().clone(), times);
         let runtime = RuntimeEnv { memory_pool, ..RuntimeEnv::clone(&context.runtime_env()) };
         let own = own_context(&context, context.session_config().batch_size());
         node.execute(partition, Arc::new(own.with_runtime(Arc::new(runtime))))
     })
+}
+
+/// Returns a pool that takes each byte `times` times from `inner`.
+pub(super) fn multiplied(inner: Arc<dyn MemoryPool>, times: usize) -> Arc<dyn MemoryPool> {
+    if times == 1 { inner } else { Arc::new(MultipliedPool { inner, times }) }
 }
 
 #[derive(Debug)]

@@ -15,6 +15,7 @@
 //! | `aggregates` | groups while they leave an aggregation; the best groups of a `LIMIT` |
 //! | `joins` | values that joins and `unnest` repeat; the second copy of a join's smaller side |
 //! | `waiting_rows` | rows that wait in a filter, a sort, a window function or a repartition |
+//! | `spills` | when sorts, aggregations and repartitions spill to disk |
 //! | `windows` | the size of the results of window functions |
 //! | `yields` | the points at which a statement can be cancelled |
 
@@ -22,16 +23,19 @@ mod aggregates;
 mod expressions;
 mod joins;
 mod node;
+mod spills;
 mod waiting_rows;
 mod windows;
 mod yields;
 
 use std::sync::Arc;
 
-pub(super) use aggregates::FewBestGroups;
+pub(super) use aggregates::{FewBestGroups, guarded_small_groups};
 use arrow::{datatypes::Schema, record_batch::RecordBatch};
 use datafusion::{common::Result, physical_expr::PhysicalExpr, physical_plan::ExecutionPlan};
 use expressions::Copies;
+use spills::Kind;
+pub(super) use spills::Share;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -59,14 +63,16 @@ pub(super) fn guarded(plan: Plan) -> Result<Plan> {
     let plan = node::map_inputs(plan, |_, input| guarded(input).map(yields::between_batches))?;
     match plan.name() {
         "ProjectionExec" => Copies::of_computed(&plan)?.guard(plan),
-        "SortExec" => waiting_rows::sort(plan),
+        "SortExec" => spills::guard(plan, Kind::Sort, waiting_rows::sort),
         "SortExec(TopK)" | "SortPreservingMergeExec" | "PartitionedTopKExec" => {
             Copies::of_node(&plan)?.guard(plan)
         }
         "FilterExec" => waiting_rows::filter(Copies::of_computed(&plan)?.guard(plan)?),
-        "RepartitionExec" => waiting_rows::repartition(Copies::of_computed(&plan)?.guard(plan)?),
+        "RepartitionExec" => spills::guard(plan, Kind::Repartition, |plan| {
+            waiting_rows::repartition(Copies::of_computed(&plan)?.guard(plan)?)
+        }),
         "WindowAggExec" | "BoundedWindowAggExec" => waiting_rows::window(plan),
-        "AggregateExec" => aggregates::aggregate(plan),
+        "AggregateExec" => aggregates::aggregate(plan, None),
         "GroupByCodesExec" => Ok(aggregates::by_codes(plan)),
         "HashJoinExec" | "NestedLoopJoinExec" | "CrossJoinExec" => joins::join(plan),
         "UnnestExec" => joins::unnest(plan),

@@ -2,13 +2,14 @@
 
 use std::{
     any::Any,
+    collections::HashMap,
     fmt,
     sync::{Arc, Weak},
 };
 
 use arrow::{compute::BatchCoalescer, datatypes::Fields, record_batch::RecordBatch};
 use datafusion::{
-    common::{DataFusionError, Result, tree_node::TreeNodeRecursion},
+    common::{DataFusionError, Result, config::SpillCompression, tree_node::TreeNodeRecursion},
     execution::TaskContext,
     physical_expr::PhysicalExpr,
     physical_plan::{
@@ -56,16 +57,26 @@ struct OriginalContext(Arc<TaskContext>);
 /// goes back to `context`.
 pub(super) fn own_context(context: &Arc<TaskContext>, rows: usize) -> TaskContext {
     let config = context.session_config().clone().with_batch_size(rows);
+    // A node spills while half of the memory is free, so a sort need not set any aside for that.
+    let config =
+        config.with_sort_spill_reservation_bytes(0).with_spill_compression(SpillCompression::Zstd);
+    // A running node looks up no function, and copies of their lists would slow down short statements.
     TaskContext::new(
         context.task_id(),
         context.session_id(),
         config.with_extension(Arc::new(OriginalContext(context.clone()))),
-        context.scalar_functions().clone(),
-        context.higher_order_functions().clone(),
-        context.aggregate_functions().clone(),
-        context.window_functions().clone(),
+        HashMap::new(),
+        HashMap::new(),
+        HashMap::new(),
+        HashMap::new(),
         context.runtime_env(),
     )
+}
+
+/// Returns the context of the statement, if `context` is that of one node.
+pub(super) fn original_context(context: &Arc<TaskContext>) -> Arc<TaskContext> {
+    let original = context.session_config().get_extension::<OriginalContext>();
+    original.map_or_else(|| context.clone(), |original| original.0.clone())
 }
 
 /// Returns the bytes that a node may make of one batch without reserving them.
@@ -250,8 +261,7 @@ impl ExecutionPlan for GuardExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<Batches> {
-        let original = context.session_config().get_extension::<OriginalContext>();
-        (self.start)(&self.node, partition, original.map_or(context, |original| original.0.clone()))
+        (self.start)(&self.node, partition, original_context(&context))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

@@ -1,0 +1,278 @@
+//! The files to which DataFusion spills sorts and aggregations.
+//!
+//! DataFusion's own files have names, so they outlast a crash, with spans that may be erased later.
+//! These have none: no other user can open them, and the kernel frees them when they are closed.
+//! They share a quota, and leave disk space and file descriptors for the WAL.
+
+use std::{
+    fmt::Display,
+    fs::{DirBuilder, File},
+    io::{self, BufWriter, Write},
+    os::unix::fs::{DirBuilderExt, FileExt},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
+    },
+};
+
+use bytes::Bytes;
+use datafusion::{
+    common::{DataFusionError, Result as DataFusionResult},
+    execution::{SpillFile, SpillWriter},
+};
+use futures::{StreamExt, stream, stream::BoxStream};
+use prometheus::{IntCounter, IntGauge, Registry};
+use skein_base::{
+    error::{Error, Result},
+    metrics::Register,
+};
+
+/// The size of a read or write.
+const BUFFER_BYTES: usize = 128 << 10;
+
+/// Where spill files are, and how much they may take together.
+#[derive(Debug, Clone)]
+pub struct SpillLimits {
+    /// The directory. It is created for the first file.
+    pub folder: PathBuf,
+    /// The quota in bytes.
+    pub bytes_max: u64,
+    /// The bytes of the disk that must stay free.
+    pub free_bytes_min: u64,
+    /// The most open files.
+    pub files_max: usize,
+}
+
+/// The spill files of a process.
+#[derive(Debug)]
+pub struct SpillDisk {
+    limits: SpillLimits,
+    bytes: AtomicU64,
+    files: AtomicUsize,
+    shown_bytes: IntGauge,
+    written: IntCounter,
+}
+
+/// Returns the error of a statement that needs to spill and cannot.
+pub fn cannot_spill(reason: impl Display) -> Error {
+    Error::exhausted(format!(
+        "query memory limit exceeded (query_frontend.max_memory_bytes, read.max_sql_memory_bytes), \
+         and the statement cannot spill to disk because {reason}: narrow the query (a shorter time \
+         range, a stricter filter, fewer columns or groups), or raise the limit"
+    ))
+}
+
+/// Only the kind is shown, since the text of an error can have a path of the host.
+fn failed(error: io::Error) -> Error {
+    cannot_spill(format_args!("query_frontend.spill_path is unusable ({})", error.kind()))
+}
+
+/// Returns true if the files of `folder` would be in memory, where they count against its limit.
+pub fn is_in_memory(folder: &Path) -> bool {
+    const TMPFS_MAGIC: i128 = 0x0102_1994;
+    let folder = std::path::absolute(folder).unwrap_or_default();
+    let disk = folder.ancestors().find_map(|above| rustix::fs::statfs(above).ok());
+    disk.is_some_and(|disk| i128::from(disk.f_type) == TMPFS_MAGIC)
+}
+
+impl SpillDisk {
+    /// Starts without files. Errors: `Internal` if the metrics are registered already.
+    pub fn new(limits: SpillLimits, registry: &Registry) -> Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            limits,
+            bytes: AtomicU64::new(0),
+            files: AtomicUsize::new(0),
+            shown_bytes: registry.gauge("skein_engine_spill_bytes", "Size of all spill files")?,
+            written: registry
+                .counter("skein_engine_spilled_bytes_total", "Bytes written to spill files")?,
+        }))
+    }
+
+    /// Returns true if a file can be created and written now.
+    pub fn is_usable(self: &Arc<Self>) -> bool {
+        self.create().is_ok()
+    }
+
+    /// Creates an empty file. Its writers fail with an I/O error that contains the error of
+    /// [`cannot_spill`]. Errors: `Exhausted`.
+    pub fn create(self: &Arc<Self>) -> Result<Arc<dyn SpillFile>> {
+        let SpillLimits { folder, bytes_max, files_max, .. } = &self.limits;
+        if self.bytes.load(SeqCst) >= *bytes_max {
+            return Err(self.over_quota());
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        let file = tempfile::tempfile_in(folder).map_err(failed)?;
+        let others = self.files.fetch_add(1, SeqCst);
+        let file = OpenFile { file, length: AtomicU64::new(0), disk: self.clone() };
+        if others >= *files_max {
+            return Err(cannot_spill("too many spill files are open (ulimit -n)"));
+        }
+        file.check_free(0)?;
+        Ok(Arc::new(SharedFile(Arc::new(file))))
+    }
+
+    fn over_quota(&self) -> Error {
+        cannot_spill(match self.limits.bytes_max {
+            0 => "spilling is off (query_frontend.max_spill_bytes, spill_path)".to_owned(),
+            bytes => {
+                format!("spill files would exceed {bytes} bytes (query_frontend.max_spill_bytes)")
+            }
+        })
+    }
+
+    fn take(&self, bytes: u64) -> Result<()> {
+        let fits = |used: u64| used.checked_add(bytes).filter(|&all| all <= self.limits.bytes_max);
+        self.bytes.fetch_update(SeqCst, SeqCst, fits).map_err(|_| self.over_quota())?;
+        self.shown_bytes.add(bytes as i64);
+        Ok(())
+    }
+}
+
+/// A file with one writer. It may be read while it grows.
+struct OpenFile {
+    file: File,
+    length: AtomicU64,
+    disk: Arc<SpillDisk>,
+}
+
+impl OpenFile {
+    fn check_free(&self, bytes: u64) -> Result<()> {
+        let disk = rustix::fs::fstatvfs(&self.file).map_err(|error| failed(error.into()))?;
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        if free_bytes.saturating_sub(bytes) < self.disk.limits.free_bytes_min {
+            return Err(cannot_spill("the disk of query_frontend.spill_path is nearly full"));
+        }
+        Ok(())
+    }
+
+    fn append(&self, data: &[u8]) -> Result<()> {
+        let bytes = data.len() as u64;
+        self.check_free(bytes)?;
+        self.disk.take(bytes)?;
+        let written = self.file.write_all_at(data, self.length.load(SeqCst));
+        // A failed write counts too, since a part of it may be on the disk.
+        self.length.fetch_add(bytes, SeqCst);
+        self.disk.written.inc_by(bytes);
+        written.map_err(failed)
+    }
+
+    /// Returns the next bytes from `offset` on, or None at the end.
+    fn read(&self, offset: u64) -> Result<Option<Bytes>> {
+        let mut data =
+            vec![0; (self.length.load(SeqCst) - offset).min(BUFFER_BYTES as u64) as usize];
+        self.file.read_exact_at(&mut data, offset).map_err(failed)?;
+        Ok((!data.is_empty()).then(|| data.into()))
+    }
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        let bytes = *self.length.get_mut();
+        self.disk.bytes.fetch_sub(bytes, SeqCst);
+        self.disk.shown_bytes.sub(bytes as i64);
+        self.disk.files.fetch_sub(1, SeqCst);
+    }
+}
+
+struct SharedFile(Arc<OpenFile>);
+
+impl SpillFile for SharedFile {
+    fn size(&self) -> Option<u64> {
+        Some(self.0.length.load(SeqCst))
+    }
+
+    fn read_stream(&self) -> DataFusionResult<BoxStream<'static, DataFusionResult<Bytes>>> {
+        let pieces = stream::try_unfold((self.0.clone(), 0), |(file, offset)| async move {
+            let Some(data) = file.read(offset)? else { return Ok(None) };
+            let end = offset + data.len() as u64;
+            Ok::<_, DataFusionError>(Some((data, (file, end))))
+        });
+        Ok(pieces.boxed())
+    }
+
+    fn open_writer(&self) -> DataFusionResult<Box<dyn SpillWriter>> {
+        Ok(Box::new(Writer(BufWriter::with_capacity(BUFFER_BYTES, Self(self.0.clone())))))
+    }
+}
+
+impl Write for SharedFile {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.0.append(data).map(|()| data.len()).map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct Writer(BufWriter<SharedFile>);
+
+impl Write for Writer {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.0.write(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl SpillWriter for Writer {
+    fn finish(&mut self) -> DataFusionResult<()> {
+        Ok(self.flush()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use futures::TryStreamExt;
+
+    use super::*;
+
+    fn disk(folder: &Path, change: fn(&mut SpillLimits)) -> Arc<SpillDisk> {
+        let folder = folder.join("spill");
+        let mut limits =
+            SpillLimits { folder, bytes_max: 300_000, free_bytes_min: 0, files_max: 2 };
+        change(&mut limits);
+        SpillDisk::new(limits, &Registry::new()).unwrap()
+    }
+
+    fn write(file: &Arc<dyn SpillFile>, data: &[u8]) -> io::Result<()> {
+        let mut writer = file.open_writer().unwrap();
+        writer.write_all(data)?;
+        writer.flush()
+    }
+
+    #[tokio::test]
+    async fn files_have_no_name_and_share_the_quota_until_they_are_closed() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = disk(folder.path(), |_| {});
+        let data: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
+        let [first, second] = [(); 2].map(|()| disk.create().unwrap());
+        write(&first, &data).unwrap();
+        let read: Vec<Bytes> = first.read_stream().unwrap().try_collect().await.unwrap();
+        assert!(read.concat() == data);
+        assert_eq!(std::fs::read_dir(folder.path().join("spill")).unwrap().count(), 0);
+        let refused = write(&second, &data).unwrap_err().to_string();
+        assert!(refused.contains("300000 bytes (query_frontend.max_spill_bytes)"), "{refused}");
+        assert!(!disk.is_usable(), "two files are open");
+        drop(first);
+        write(&second, &data).unwrap();
+        assert!(disk.is_usable());
+        drop(second);
+        assert_eq!((disk.shown_bytes.get(), disk.written.get()), (0, 400_000));
+        assert_eq!((disk.bytes.load(SeqCst), disk.files.load(SeqCst)), (0, 0));
+    }
+
+    #[test]
+    fn the_last_free_space_is_left_for_the_wal() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = disk(folder.path(), |limits| limits.free_bytes_min = u64::MAX);
+        let refused = disk.create().err().unwrap();
+        assert!(refused.message().contains("nearly full"), "{refused}");
+        assert_eq!(disk.files.load(SeqCst), 0);
+    }
+}

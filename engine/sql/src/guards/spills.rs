@@ -1,0 +1,376 @@
+//! Lets sorts, aggregations and repartitions spill to disk.
+//!
+//! A node of DataFusion spills when its pool refuses it. A pool that is really full would also refuse
+//! the scan below, which cannot spill. So each of these nodes has a pool of its own that refuses
+//! earlier, see [`Share`].
+//!
+//! Only these nodes get files. A nested loop join of DataFusion would use them too, but then returns
+//! unmatched rows of a left join once per partition.
+
+use std::{
+    collections::HashSet,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    task::Poll,
+};
+
+use arrow::{
+    array::{ArrayRef, AsArray},
+    error::ArrowError,
+    record_batch::{RecordBatch, RecordBatchOptions},
+};
+use datafusion::{
+    common::{DataFusionError, Result},
+    execution::{
+        SpillFile, TaskContext, TempFileFactory,
+        disk_manager::DiskManagerBuilder,
+        memory_pool::{MemoryLimit, MemoryPool, MemoryReservation},
+        runtime_env::RuntimeEnv,
+    },
+    physical_plan::{
+        ExecutionPlanProperties, SendableRecordBatchStream as Batches,
+        stream::RecordBatchStreamAdapter,
+    },
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use skein_base::{error::Error, memory::least_width};
+use skein_plan::{
+    memory::pool_of,
+    spill::{SpillDisk, cannot_spill},
+};
+
+use super::{
+    Plan,
+    aggregates::multiplied,
+    node::{SharedState, around, inspected, map_inputs, original_context, own_context},
+};
+use crate::{arrays::compacted, limits::spill_disk_of, scan::slices, widths::Repeats};
+
+/// A sort or an aggregation may always keep one part in this many of the memory.
+const SHARE_PARTS: usize = 4;
+/// The same for the batches that wait in a repartition.
+const REPARTITION_SHARE_PARTS: usize = 16;
+/// The most files that are merged at once.
+const FAN_IN: usize = 16;
+/// The fewest rows in a batch of a sort.
+const SORT_ROWS_MIN: usize = 64;
+/// A batch may grow by one part in this many of the memory when its shared texts are written out.
+const REPEATED_PARTS: usize = 16;
+
+/// Decides when a partition of a node spills: if it holds more than its share, and more than half
+/// of the memory is in use.
+#[derive(Debug)]
+pub(crate) struct Share {
+    disk: Arc<SpillDisk>,
+    pool: Arc<dyn MemoryPool>,
+    parts: usize,
+}
+
+impl Share {
+    /// Returns the share of one of `partitions` partitions, or None if the process never spills.
+    pub(crate) fn of(context: &Arc<TaskContext>, partitions: usize) -> Option<Self> {
+        let pool = original_context(context).memory_pool().clone();
+        Some(Self { disk: spill_disk_of(&*pool)?, pool, parts: SHARE_PARTS * partitions.max(1) })
+    }
+
+    fn limit(&self) -> usize {
+        match self.pool.memory_limit() {
+            MemoryLimit::Finite(limit) => limit,
+            MemoryLimit::Infinite | MemoryLimit::Unknown => usize::MAX,
+        }
+    }
+
+    /// Returns true if a partition that holds `held` bytes should not get `additional` ones.
+    pub(crate) fn is_exceeded(&self, held: usize, additional: usize) -> bool {
+        let limit = self.limit();
+        held.saturating_add(additional) > limit / self.parts
+            && self.pool.reserved().saturating_add(additional) > limit / 2
+    }
+
+    /// Returns false if the disk takes no file. Then a node may use all memory that is left.
+    pub(crate) fn can_spill(&self) -> bool {
+        self.disk.is_usable()
+    }
+}
+
+/// The kinds of nodes that spill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Sort,
+    Repartition,
+    Aggregate {
+        /// False if the groups may be too large to be merged from files. Then the node spills only
+        /// if it would fail otherwise.
+        is_eager: bool,
+        small: Option<SmallGroups>,
+        /// How many times each reserved byte counts.
+        times: usize,
+    },
+}
+
+/// The settings of an aggregation that continues one partition of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SmallGroups {
+    pub(super) rows: usize,
+    pub(super) partitions: usize,
+}
+
+/// What a node has read, over all its partitions.
+#[derive(Debug, Default)]
+struct Input {
+    /// The rows per batch of the node.
+    rows: usize,
+    /// The partitions that have read their last batch.
+    ended: HashSet<usize>,
+    /// The bytes of texts that views share, and that a file has once per row.
+    repeated_bytes: usize,
+    /// The most such bytes in one row.
+    repeated_row_bytes: usize,
+}
+
+/// Lets `node` spill. `others` adds its other guards.
+pub(super) fn guard(
+    node: Plan,
+    kind: Kind,
+    others: impl FnOnce(Plan) -> Result<Plan>,
+) -> Result<Plan> {
+    let of_node = SharedState::new(|_| Input::default());
+    let of_input = of_node.clone();
+    // Any other guard between this one and the node would take away its context.
+    let node = others(around(node, move |node, partition, context| {
+        start(node, kind, partition, of_node.get(&context), context)
+    }))?;
+    map_inputs(node, |_, input| {
+        let shared = of_input.clone();
+        Ok(around(input, move |input, partition, context| {
+            let state = shared.get(&context);
+            Ok(watched(input.execute(partition, context)?, kind, partition, state))
+        }))
+    })
+}
+
+fn start(
+    node: &Plan,
+    kind: Kind,
+    partition: usize,
+    input: Arc<Mutex<Input>>,
+    context: Arc<TaskContext>,
+) -> Result<Batches> {
+    let partitions = match kind {
+        Kind::Aggregate { small: Some(small), .. } => small.partitions,
+        _ => node.output_partitioning().partition_count().max(1),
+    };
+    let usual_rows = context.session_config().batch_size();
+    let (rows, times) = match kind {
+        Kind::Sort => (usual_rows.min(sort_rows(node, partitions, &context)), 1),
+        Kind::Repartition => (usual_rows, 1),
+        Kind::Aggregate { small, times, .. } => (small.map_or(usual_rows, |it| it.rows), times),
+    };
+    input.lock().rows = rows;
+    let mut runtime = RuntimeEnv::clone(&context.runtime_env());
+    if let Some(mut share) = Share::of(&context, partitions) {
+        if kind == Kind::Repartition {
+            share.parts = REPARTITION_SHARE_PARTS * partitions;
+        }
+        let (has_spilled, peak) = (AtomicBool::new(false), AtomicUsize::new(0));
+        let input = input.clone();
+        let pool = Arc::new(SpillPool { share, kind, times, partition, input, has_spilled, peak });
+        let disk = DiskManagerBuilder::default().with_temp_file_factory(pool.clone());
+        runtime.disk_manager = Arc::new(disk.with_max_spill_merge_fan_in(FAN_IN).build()?);
+        runtime.memory_pool = pool;
+    }
+    runtime.memory_pool = multiplied(runtime.memory_pool, times);
+    let own = own_context(&context, rows).with_runtime(Arc::new(runtime));
+    let batches = node.execute(partition, Arc::new(own))?.map(move |batch| {
+        let batch = batch.map_err(without_advice_of_datafusion)?;
+        // The views of a sorted batch refer to the texts of all others.
+        if kind == Kind::Sort { compacted_batch(&batch) } else { Ok(batch) }
+    });
+    Ok(Box::pin(RecordBatchStreamAdapter::new(node.schema(), batches)))
+}
+
+/// Returns the rows per batch with which a merge of [`FAN_IN`] files takes twice the share of a
+/// partition. DataFusion reserves four batches per file.
+fn sort_rows(node: &Plan, partitions: usize, context: &TaskContext) -> usize {
+    let row_bytes: usize =
+        node.schema().fields().iter().map(|it| least_width(it.data_type())).sum();
+    let share = pool_of(context).limit().unwrap_or(usize::MAX) / SHARE_PARTS / partitions;
+    (share / (2 * FAN_IN) / row_bytes.max(1)).max(SORT_ROWS_MIN)
+}
+
+/// Notes what a node reads in `input`. A sort gets batches that hold only their own rows.
+fn watched(
+    mut batches: Batches,
+    kind: Kind,
+    partition: usize,
+    input: Arc<Mutex<Input>>,
+) -> Batches {
+    let schema = batches.schema();
+    if kind == Kind::Sort {
+        // DataFusion cuts a sorted batch to its batch size, and counts the texts with each piece. It
+        // has reserved enough for two.
+        let rows = (2 * input.lock().rows).max(SORT_ROWS_MIN);
+        let pieces = batches.map_ok(move |batch| {
+            stream::iter(slices(Some(batch), rows).map(|piece| compacted_batch(&piece)))
+        });
+        batches = Box::pin(RecordBatchStreamAdapter::new(schema.clone(), pieces.try_flatten()));
+    }
+    if matches!(kind, Kind::Sort | Kind::Repartition) {
+        let input = input.clone();
+        batches = inspected(batches, move |batch| {
+            let repeated = batch.columns().iter().filter_map(repeated_bytes);
+            let (all, of_row) = repeated.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+            let mut input = input.lock();
+            input.repeated_bytes += all;
+            input.repeated_row_bytes = input.repeated_row_bytes.max(of_row);
+            Ok(())
+        });
+    }
+    if kind == Kind::Repartition {
+        return batches;
+    }
+    input.lock().ended.remove(&partition);
+    let end = stream::poll_fn(move |_| {
+        input.lock().ended.insert(partition);
+        Poll::Ready(None)
+    });
+    Box::pin(RecordBatchStreamAdapter::new(schema, batches.chain(end)))
+}
+
+/// If views of `column` share their texts, returns by how much it grows in a file, and the bytes of
+/// its widest row.
+fn repeated_bytes(column: &ArrayRef) -> Option<(usize, usize)> {
+    if !Repeats::Views.can_be_wide(column.data_type()) {
+        return None;
+    }
+    let growth =
+        Repeats::Views.column_bytes(column).checked_sub(column.get_buffer_memory_size())?;
+    let widest = match column.as_string_view_opt() {
+        // A view has the length of its text in the lowest four bytes.
+        Some(texts) => texts.views().iter().map(|view| *view as u32).max()? as usize,
+        None if column.data_type().is_nested() => Repeats::Views.widest(column),
+        None => return None,
+    };
+    Some((growth, widest))
+}
+
+fn compacted_batch(batch: &RecordBatch) -> Result<RecordBatch> {
+    let columns = batch.columns().iter().map(compacted).collect::<Result<_, Error>>()?;
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    Ok(RecordBatch::try_new_with_options(batch.schema(), columns, &options)?)
+}
+
+/// Returns the plain refusal of a pool or of the disk. DataFusion wraps it in advice on settings that
+/// users cannot change, or in an I/O error.
+fn without_advice_of_datafusion(error: DataFusionError) -> DataFusionError {
+    let of_disk =
+        |io: &std::io::Error| Some(io.get_ref()?.downcast_ref::<Error>()?.message().to_owned());
+    let refusal = match error.find_root() {
+        DataFusionError::ResourcesExhausted(text) => Some(text.clone()),
+        DataFusionError::IoError(io) => of_disk(io),
+        DataFusionError::ArrowError(arrow, _) => match &**arrow {
+            ArrowError::IoError(_, io) => of_disk(io),
+            _ => None,
+        },
+        _ => None,
+    };
+    refusal.map_or(error, DataFusionError::ResourcesExhausted)
+}
+
+fn refusal(error: Error) -> DataFusionError {
+    DataFusionError::ResourcesExhausted(error.message().to_owned())
+}
+
+/// The memory and the files of one partition of a node.
+#[derive(Debug)]
+struct SpillPool {
+    share: Share,
+    kind: Kind,
+    times: usize,
+    partition: usize,
+    input: Arc<Mutex<Input>>,
+    has_spilled: AtomicBool,
+    /// The most bytes that waited to be spilled.
+    peak: AtomicUsize,
+}
+
+impl SpillPool {
+    /// DataFusion writes out the texts of a batch without reserving them.
+    fn has_too_wide_rows(&self) -> bool {
+        let input = self.input.lock();
+        let bytes = input.repeated_bytes.min(input.rows * input.repeated_row_bytes);
+        bytes > self.share.limit() / REPEATED_PARTS
+    }
+
+    /// Returns true if the node should spill, or merge fewer files, instead of growing.
+    fn refuses(&self, reservation: &MemoryReservation, additional: usize) -> bool {
+        let (held, has_spilled) = (reservation.size() * self.times, self.has_spilled.load(Relaxed));
+        if held == 0
+            || matches!(self.kind, Kind::Aggregate { is_eager: false, .. })
+            || !self.share.is_exceeded(held, additional)
+        {
+            return false;
+        }
+        if !reservation.consumer().can_spill() {
+            // This is a merge of a sort. One of batches in memory needs less than they took, but one
+            // of files takes all that it gets.
+            return has_spilled && held.saturating_add(additional) > self.peak.load(Relaxed);
+        }
+        // After its last batch, a node that has everything in memory no longer spills.
+        let is_returning = !has_spilled && self.input.lock().ended.contains(&self.partition);
+        !is_returning && !self.has_too_wide_rows() && self.share.can_spill()
+    }
+}
+
+impl TempFileFactory for SpillPool {
+    fn create_temp_file(&self, _: &str) -> Result<Arc<dyn SpillFile>> {
+        if self.has_too_wide_rows() {
+            return Err(refusal(cannot_spill("many of its rows repeat a long value")));
+        }
+        self.has_spilled.store(true, Relaxed);
+        self.share.disk.create().map_err(refusal)
+    }
+}
+
+impl fmt::Display for SpillPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.share.pool, f)
+    }
+}
+
+impl MemoryPool for SpillPool {
+    fn name(&self) -> &str {
+        self.share.pool.name()
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        self.share.pool.grow(reservation, additional);
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        self.share.pool.shrink(reservation, shrink);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        if self.refuses(reservation, additional) {
+            return Err(refusal(cannot_spill("its rows or groups are too large to merge")));
+        }
+        self.share.pool.try_grow(reservation, additional)?;
+        if reservation.consumer().can_spill() {
+            self.peak.fetch_max(reservation.size() + additional, Relaxed);
+        }
+        Ok(())
+    }
+
+    fn reserved(&self) -> usize {
+        self.share.pool.reserved()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.share.pool.memory_limit()
+    }
+}
