@@ -41,3 +41,6 @@ for (const text of [viewsSheet, moreSheet, detailsSheet, modelsSheet, rulesSheet
 export { FlameOfMany } from "./flame/many.tsx";
 export { Welcome } from "./home/welcome.tsx";
 export { OverTime } from "./metrics/plot.tsx";
+export { Comparison } from "./search/comparison.tsx";
+export { textSearch } from "./search/fields.ts";
+export { Nothing } from "./search/nothing.tsx";

@@ -7,9 +7,18 @@ export function quote(text: string): string {
   return `"${text.replaceAll("\\", "\\\\").replaceAll('"', '\\"').replaceAll("\n", "\\n")}"`;
 }
 
+function escaped(text: string): string {
+  return text.replace(/[.*+?^${}()|[\]\\]/g, "\\$&");
+}
+
+/** A quoted pattern that matches any value with this text in it, in upper or lower case. */
+export function containing(text: string): string {
+  return quote(`(?i).*${escaped(text)}.*`);
+}
+
 /** A quoted pattern that matches exactly these texts. */
 export function oneOf(texts: string[]): string {
-  return quote(texts.map((text) => text.replace(/[.*+?^${}()|[\]\\]/g, "\\$&")).join("|"));
+  return quote(texts.map(escaped).join("|"));
 }
 
 /** An attribute such as `span.http.route`, quoted where it has to be: `span."a b"`. */

@@ -13,11 +13,13 @@ interface Props {
   /** The text of the button. */
   action: string;
   label?: string;
+  /** True if `run` also takes a text to look for. */
+  takesText?: boolean;
   /** Further buttons. */
   children?: ComponentChildren;
 }
 
-export function Ask({ query, range, run, action, label, children }: Props) {
+export function Ask({ query, range, run, action, label, takesText, children }: Props) {
   const [draft, setDraft] = useState(query);
   useLayoutEffect(() => setDraft(query), [query]);
   return (
@@ -28,7 +30,7 @@ export function Ask({ query, range, run, action, label, children }: Props) {
         run(draft);
       }}
     >
-      <Editor value={draft} range={range} change={setDraft} run={run} label={label} />
+      <Editor value={draft} range={range} change={setDraft} run={run} label={label} takesText={takesText} />
       {children}
       <button class="btn main" type="submit">
         {action}

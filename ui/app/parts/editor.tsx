@@ -2,6 +2,7 @@
 
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { check, type Expected, type Problem, ranked, type Suggestion, suggestions } from "../search/complete.ts";
+import { isTraceql } from "../search/text.ts";
 import { tokens } from "../search/tokens.ts";
 import type { Range } from "../time.ts";
 import { Code } from "./code.tsx";
@@ -17,9 +18,11 @@ interface Props {
   change: (value: string) => void;
   run: (value: string) => void;
   label?: string;
+  takesText?: boolean;
 }
 
-export function Editor({ value, range, change, run, label = "TraceQL" }: Props) {
+export function Editor({ value, range, change, run, label = "TraceQL", takesText }: Props) {
+  const isText = takesText && !isTraceql(value);
   const field = useRef<HTMLTextAreaElement>(null);
   const [list, setList] = useState<List | null>(null);
   const [active, setActive] = useState(-1);
@@ -37,7 +40,7 @@ export function Editor({ value, range, change, run, label = "TraceQL" }: Props) 
   });
   useLayoutEffect(() => setActive(-1), [value, caret]);
   useEffect(() => {
-    if (value.trim() === "") {
+    if (value.trim() === "" || isText) {
       setList(null);
       setProblem(null);
       return;
@@ -102,11 +105,11 @@ export function Editor({ value, range, change, run, label = "TraceQL" }: Props) 
   return (
     <div class="editor">
       <Code
-        tokens={tokens(value)}
+        tokens={isText ? [{ kind: "space", text: value, start: 0 }] : tokens(value)}
         wrong={problem?.place}
         field={field}
         value={value}
-        placeholder={'{ resource.service.name = "…" && duration > 1s }'}
+        placeholder={takesText ? "An error, service, URL or { duration > 1s }" : "{ } | rate() by (name)"}
         aria-label={label}
         aria-autocomplete="list"
         aria-controls={items.length > 0 ? "suggestions" : undefined}

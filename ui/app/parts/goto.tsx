@@ -1,5 +1,5 @@
-// The field in the bar: an id opens its trace, a query or a statement runs, and other text is looked for
-// among services, operations, attributes and the latest queries.
+// The field in the bar: an id opens its trace, a query or a statement runs, and other text is searched for.
+// It suggests services, operations, attributes and the latest queries.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
@@ -26,10 +26,8 @@ export function isMetrics(query: string): boolean {
 export function placeOf(text: string, from: Place): Place {
   if (ID.test(text)) return go(from, "trace", {}, text.toLowerCase());
   if (isMetrics(text)) return go(from, "metrics", { q: text });
-  if (text.startsWith("{")) return go(from, "search", { q: text });
   if (/^(select|show|explain|with)\s/i.test(text)) return go(from, "sql", { q: text });
-  const pattern = quote(`(?i).*${text.replace(/[.*+?^${}()|[\]\\]/g, "\\$&")}.*`);
-  return go(from, "search", { q: `{ resource.service.name =~ ${pattern} || name =~ ${pattern} }` });
+  return go(from, "search", { q: text });
 }
 
 interface Destination {

@@ -7,13 +7,22 @@ import { usePlace } from "../place.ts";
 import { period, type Range } from "../time.ts";
 import { change, listOf, print, printList } from "../url.ts";
 
-export function Nothing({ query, range, utc }: { query: string; range: Range; utc: boolean }) {
+interface Props {
+  query: string;
+  range: Range;
+  utc: boolean;
+  /** The text that the query looks for, if the reader typed one. */
+  text?: string;
+}
+
+export function Nothing({ query, range, utc, text: sought }: Props) {
   const place = usePlace();
   const [state, setState] = useState<{ all: Advice[]; note: string }>({ all: [], note: "" });
   useEffect(() => {
     const stop = new AbortController();
     setState({ all: [], note: "Checking why…" });
-    advice(query, range, stop.signal).then(
+    // Advice on attributes that the reader never named would mislead, so only the time range is checked.
+    advice(sought ? "{ }" : query, range, stop.signal).then(
       ({ advice, complete }) => setState({ all: advice, note: complete ? "" : "Some checks timed out." }),
       (error) => !stop.signal.aborted && setState({ all: [], note: problemText(error) }),
     );
@@ -25,7 +34,9 @@ export function Nothing({ query, range, utc }: { query: string; range: Range; ut
     others.includes(query) ? printList(others.map((other) => (other === query ? better : other))) : better;
   return (
     <section class="card empty">
-      <h2>No results for {period(range, utc)}.</h2>
+      <h2>
+        {sought ? `No span contains “${sought}” in` : "No results for"} {period(range, utc)}.
+      </h2>
       <div role="status">
         {state.all.map(({ text, query: better, start, end }) => {
           const time = start !== null && end !== null && { from: start * 1000, to: end * 1000 };

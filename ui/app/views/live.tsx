@@ -10,6 +10,8 @@ import { Grid, type GridColumn } from "../parts/grid.tsx";
 import { Line } from "../parts/line.tsx";
 import { curl, shellText } from "../parts/take.tsx";
 import { adjust, open, usePlace } from "../place.ts";
+import { Ran } from "../search/ran.tsx";
+import { traceqlOf } from "../search/text.ts";
 import { attributesOf } from "../search/tokens.ts";
 import { clock, count, duration } from "../time.ts";
 import { change, go, print } from "../url.ts";
@@ -68,7 +70,8 @@ function secondsAgo(span: Span, { since, second }: Arrived): number {
 
 export function Live() {
   const place = usePlace();
-  const { q: query = ALL, tenant = "", tz = "", cols = "" } = place.params;
+  const { q: typed = ALL, tenant = "", tz = "", cols = "" } = place.params;
+  const query = traceqlOf(typed);
   const arrived = useRef(begin());
   /** The number of matches that had arrived when the reader stopped the list. */
   const heldAt = useRef(0);
@@ -180,7 +183,8 @@ export function Live() {
   return (
     <div class="page">
       <h1 class="hidden">Live</h1>
-      <Ask query={query} range={lastHour()} run={run} action="Follow" />
+      <Ask query={typed === ALL ? "" : typed} range={lastHour()} run={run} action="Follow" takesText />
+      <Ran typed={typed} query={query} />
       {problem && (
         <pre class="notice bad" role="alert">
           {problem}

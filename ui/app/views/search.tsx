@@ -5,10 +5,12 @@ import { type Cost, cost as costOf, problemText, queryName } from "../ask/api.ts
 import { withTerm } from "../ask/traceql.ts";
 import { volume } from "../ask/volume.ts";
 import { useKeys } from "../keys.ts";
-import { Outdated, useMore } from "../later.tsx";
+import { loadMore, Outdated, useMore } from "../later.tsx";
 import { remember, remembered } from "../memory.ts";
 import { Ask } from "../parts/ask.tsx";
 import { nextFrame } from "../parts/frame.ts";
+import { placeOf } from "../parts/goto.tsx";
+import { useLoad } from "../parts/load.tsx";
 import { costText, Waiting } from "../parts/progress.tsx";
 import { searchRule } from "../parts/rule.ts";
 import { Zoomed } from "../parts/shown.tsx";
@@ -17,7 +19,6 @@ import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, open, usePlace } from "../place.ts";
 import { attributesAmong, columnsOf, serviceOf } from "../search/columns.ts";
-import { Comparison } from "../search/comparison.tsx";
 import {
   ALL_SELECTED,
   type Box,
@@ -31,13 +32,15 @@ import {
   SLOWEST_FIRST,
   tracesStatement,
 } from "../search/data.ts";
-import { Nothing } from "../search/nothing.tsx";
+import type { TextSearch } from "../search/fields.ts";
 import { Plot } from "../search/plot.tsx";
+import { Ran } from "../search/ran.tsx";
 import { keepResult } from "../search/result.ts";
 import { Selection } from "../search/selection.tsx";
 import { ROWS_MAX, Rows, rowsShown } from "../search/table.tsx";
+import { asQuery, traceqlOf } from "../search/text.ts";
 import { attributesOf } from "../search/tokens.ts";
-import { count, duration, range } from "../time.ts";
+import { count, duration, type Range, range } from "../time.ts";
 import { change, go, print } from "../url.ts";
 
 const ALL = "{ }";
@@ -48,19 +51,84 @@ const TABS: [string, string][] = [
   ["flame", "Flame graph"],
 ];
 const HISTORY = 200;
+/** The table shows this many of the attributes that contain a text. */
+const TEXT_COLUMNS_MAX = 3;
 /** How long the plot lets the table go first. */
 const ROWS_FIRST_MS = 400;
 
 export function Search() {
   const place = usePlace();
-  const { q: query = ALL, from = "", to = "", tz = "", tenant = "", sel = "", as = "spans", cols = "" } = place.params;
-  const { whole } = place.params;
+  const { q: typed = ALL, from = "", to = "", tenant = "", cols = "" } = place.params;
   const [round, setRound] = useState(0);
   // Compute "now" once per search, so that the table and the plot have the same range.
   const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
+  const [isBusy, setBusy] = useState(true);
+  const search = useSearch(typed, within, tenant);
+  useLayoutEffect(() => {
+    document.title = `${typed} · Skein`;
+  }, [typed]);
+  const run = (next: string) => {
+    const wanted = next.trim() || ALL;
+    const elsewhere = placeOf(wanted, place);
+    // SQL is searched for as a text, because spans contain statements.
+    if (elsewhere.page === "trace" || elsewhere.page === "metrics") return open(elsewhere);
+    keepQuery(wanted);
+    // If the query is the same, run it again, because new spans may have arrived.
+    if (wanted === typed) setRound((round) => round + 1);
+    else open(change(place, { q: wanted, sel: "", cols: serviceOf(wanted) === serviceOf(typed) ? cols : "" }));
+  };
+  return (
+    <div class={`search${isBusy || !search ? " waiting" : ""}`}>
+      <h1 class="hidden">Search</h1>
+      <Ask query={typed === ALL ? "" : typed} range={within} run={run} action="Search" takesText>
+        <History run={run} />
+      </Ask>
+      {search ? (
+        <>
+          <Ran typed={typed} {...search} />
+          <Results typed={typed} query={search.query} within={within} run={run} isBusy={isBusy} setBusy={setBusy} />
+        </>
+      ) : (
+        <p class="notice quiet">Searching all attributes…</p>
+      )}
+    </div>
+  );
+}
+
+/** Returns the TraceQL for what was typed, or undefined while the fields that contain a text are unknown. */
+function useSearch(typed: string, within: Range, tenant: string): TextSearch | undefined {
+  const query = asQuery(typed);
+  const asked = useMemo(() => ({}), [typed, within, tenant]);
+  const { data } = useLoad(
+    (signal) =>
+      query
+        ? undefined
+        : loadMore()
+            .then((more) => more.textSearch(typed, within, signal))
+            .catch((error) => ({
+              query: traceqlOf(typed),
+              note: `Other attributes were not checked: ${problemText(error)}`,
+            }))
+            .then((search) => ({ asked, search })),
+    [asked],
+  );
+  return query ? { query, note: "" } : data?.asked === asked ? data.search : undefined;
+}
+
+interface ResultsProps {
+  typed: string;
+  query: string;
+  within: Range;
+  run: (query: string) => void;
+  isBusy: boolean;
+  setBusy: (isBusy: boolean) => void;
+}
+
+function Results({ typed, query, within, run, isBusy, setBusy }: ResultsProps) {
+  const place = usePlace();
+  const { tz = "", tenant = "", sel = "", as = "spans", cols = "", whole } = place.params;
   const [found, setFound] = useState<Found | null>(null);
   const [problem, setProblem] = useState("");
-  const [isBusy, setBusy] = useState(true);
   const [took, setTook] = useState(0);
   const cancel = useRef(() => {});
   const name = useMemo(queryName, [query, within, tenant, whole]);
@@ -69,13 +137,12 @@ export function Search() {
   const box = inTime(parseBox(sel), within);
   const isCompared = box !== null || sel === ALL_SELECTED;
   const isPicture = as === "series" || as === "flame";
-  const { more, problem: moreProblem } = useMore(isPicture);
+  const { more, problem: moreProblem } = useMore(isPicture || isCompared || found?.spans === 0);
   /** The end of the table's question. The effects of the table run before those of this component. */
   const rowsEnd = useRef<Promise<void>>(Promise.resolve());
 
   // The name is new whenever the question is.
   useLayoutEffect(() => {
-    document.title = `${query} · Skein`;
     const stop = new AbortController();
     const started = performance.now();
     setBusy(true);
@@ -113,32 +180,24 @@ export function Search() {
     return () => stop.abort();
   }, [name]);
 
-  const run = (next: string) => {
-    const wanted = next.trim() || ALL;
-    keepQuery(wanted);
-    // If the query is the same, run it again, because new spans may have arrived.
-    if (wanted === query) setRound((round) => round + 1);
-    else open(change(place, { q: wanted, sel: "", cols: serviceOf(wanted) === serviceOf(query) ? cols : "" }));
-  };
   const filter = (term: string) => run(withTerm(query, term));
   const select = (next: Box | null) => adjust({ sel: next ? printBox(next) : "" });
   useKeys(isCompared ? { Escape: () => select(null) } : {});
   const chosen = cols.split(",").filter(Boolean);
   const [different, setDifferent] = useState<string[]>([]);
-  const named = [...attributesOf(query), ...(isCompared ? different : [])];
+  const named = [
+    ...attributesOf(query).slice(0, asQuery(typed) ? undefined : TEXT_COLUMNS_MAX),
+    ...(isCompared ? different : []),
+  ];
   const order = parseOrder(place.params.sort ?? SLOWEST_FIRST);
   const statement = (limit: number) =>
     as === "traces"
       ? tracesStatement(query, within, box, order, limit)
       : rowsStatement(query, within, box, attributesAmong(columnsOf(chosen, named)), order, limit);
   return (
-    <div class={`search${isBusy ? " waiting" : ""}`}>
-      <h1 class="hidden">Search</h1>
-      <Ask query={query} range={within} run={run} action="Search">
-        <History run={run} />
-      </Ask>
+    <>
       {/* The field itself shows where a query is wrong. */}
-      {problem && !problem.includes("parse error at") && (
+      {problem && (typed !== query || !problem.includes("parse error at")) && (
         <pre class="notice bad" role="alert">
           {problem}
         </pre>
@@ -176,12 +235,11 @@ export function Search() {
             )}
           </div>
           {found?.spans === 0 ? (
-            <Nothing query={query} range={within} utc={utc} />
+            more && <more.Nothing query={query} range={within} utc={utc} text={asQuery(typed) ? "" : typed} />
           ) : isPicture ? (
             <>
               {as === "series" && more && found && <more.OverTime query={query} range={found.plotted} utc={utc} />}
               {as === "flame" && more && <more.FlameOfMany query={query} range={within} />}
-              {moreProblem && <Outdated />}
             </>
           ) : (
             <div class={`two${isCompared ? " compared" : ""}`}>
@@ -204,7 +262,9 @@ export function Search() {
                   </>
                 )}
               </section>
-              {isCompared && <Comparison query={query} range={within} box={box} run={run} found={setDifferent} />}
+              {isCompared && more && (
+                <more.Comparison query={query} range={within} box={box} run={run} found={setDifferent} />
+              )}
               <Rows
                 key={as}
                 query={query}
@@ -225,8 +285,9 @@ export function Search() {
           )}
         </>
       )}
+      {moreProblem && <Outdated />}
       {isBusy && <Waiting name={name} cancel={() => cancel.current()} />}
-    </div>
+    </>
   );
 }
 

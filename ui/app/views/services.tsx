@@ -9,6 +9,8 @@ import { Ask } from "../parts/ask.tsx";
 import { useLoad } from "../parts/load.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, open, usePlace } from "../place.ts";
+import { Ran } from "../search/ran.tsx";
+import { traceqlOf } from "../search/text.ts";
 import { graphStatement, incidentAt, type Pair } from "../services/data.ts";
 import { edgesOf } from "../services/dependencies.ts";
 import { Graph, NODES_MAX } from "../services/graph.tsx";
@@ -22,7 +24,8 @@ function nodesOf(edges: Pair[]): Set<string> {
 
 export function Services() {
   const place = usePlace();
-  const { q: query = "", from = "", to = "", tenant = "", focus = "" } = place.params;
+  const { q: typed = "", from = "", to = "", tenant = "", focus = "" } = place.params;
+  const query = typed && traceqlOf(typed);
   const [round, setRound] = useState(0);
   const within = useMemo(() => overviewRange(from, to), [from, to, round]);
   useEffect(() => {
@@ -41,7 +44,7 @@ export function Services() {
   );
   useKeys(focus ? { Escape: () => adjust({ focus: "" }) } : {});
   const run = (next: string) => {
-    if (next.trim() === query) setRound((round) => round + 1);
+    if (next.trim() === typed) setRound((round) => round + 1);
     else open(change(place, { q: next.trim(), focus: "" }));
   };
   const all = found?.edges ?? [];
@@ -56,7 +59,8 @@ export function Services() {
   return (
     <div class="page">
       <h1 class="hidden">Services</h1>
-      <Ask query={query} range={within} run={run} action="Show" label="Filter traces (TraceQL)" />
+      <Ask query={typed} range={within} run={run} action="Show" label="Filter traces (TraceQL)" takesText />
+      <Ran typed={typed} query={query} />
       {problem && (
         <pre class="notice bad" role="alert">
           {problem}
