@@ -8,6 +8,9 @@ const UNITS: Record<string, number> = {
   d: 86_400 * SECOND,
 };
 
+/** A span arrives within this time after its end. SDKs export every five seconds, and a collector batches again. */
+export const ARRIVAL_MS = 10 * SECOND;
+
 /** A range in Unix milliseconds. */
 export interface Range {
   from: number;

@@ -415,6 +415,61 @@ test("keys lead from home to a service, and from there to anything", async () =>
   await page.getByRole("dialog", { name: "Keyboard shortcuts" }).waitFor();
 });
 
+test("a text finds the spans that contain it, and a stack trace is wide", async () => {
+  const start = now - 20 * 3_600_000;
+  const frame = '  File "/srv/application/pricing/discounts/seasonal.py", line 27, in price_per_item';
+  const exception = { "exception.type": "ZeroDivisionError", "exception.stacktrace": `Traceback\n${frame}\n    x / n` };
+  const span = { parent: -1, service: "tills", name: "GET", kind: 2, start: 0, end: 1 };
+  const attributes = { "url.path": "/carts/7", "app.voucher": "50%_OFF", "app.order": 70_007 };
+  const spans = [
+    { ...span, exception, attributes },
+    { ...span, attributes: { "app.voucher": "50 EUR OFF" } },
+  ];
+  await send(receiver, [
+    otlp(
+      roll,
+      spans.map((span) => ({ start, spans: [span] })),
+    ),
+  ]);
+  await open(`/ui/search?from=${start - 60_000}&to=${start + 60_000}`);
+  for (const [text, field, found] of [
+    ["tills", "resource.service.name", "2 spans"],
+    ["https://shop.example/carts/7", "span.url.path", "1 span"],
+    ["50%_off", "span.app.voucher", "1 span"],
+    ["70007", "span.app.order", "1 span"],
+    ["zerodivisionerror", "event.exception.type", "1 span"],
+  ]) {
+    await page.getByRole("textbox", { name: "TraceQL" }).fill(text);
+    await page.keyboard.press("Enter");
+    await page.locator(".ran").getByText(`${field} =~`).waitFor();
+    await page.getByRole("status").getByText(`${found} in`).waitFor();
+  }
+  await page.locator("tbody .cover").click();
+  const stack = page.getByRole("region", { name: "Stack traces" }).getByText(frame);
+  assert.ok((await stack.boundingBox()).width > 900);
+});
+
+test("a series has one colour on both charts of the metrics page", async () => {
+  await open(`/ui/metrics?${AROUND_BILLING}`);
+  await page.getByRole("region", { name: "Series" }).nth(1).waitFor();
+  await settled();
+  const dots = (links) => links.map((link) => [link.textContent, link.querySelector(".dot").style.background]);
+  const [rates, durations] = await Promise.all(
+    [0, 1].map((at) => page.getByRole("region", { name: "Series" }).nth(at).locator(".cover").evaluateAll(dots)),
+  );
+  assert.ok(new Set(rates.map(([, colour]) => colour)).size > 1);
+  assert.deepEqual(Object.fromEntries(durations), Object.fromEntries(rates));
+});
+
+test("an alert's link shows its threshold, its value, and the values after it", async () => {
+  const q = '{ resource.service.name = "orders" } | count_over_time() > 5\nwith (align_to_end=true)';
+  const link = { q, step: "1m", whole: 1, from: QUEUED - 480_000, to: QUEUED + 240_000 };
+  await open(`/ui/metrics?${new URLSearchParams(link)}`);
+  await page.getByText("Threshold 5").waitFor();
+  await haveColumns(["1 series", "At alert", "Last"]);
+  assert.deepEqual((await page.getByRole("cell").allTextContents()).slice(1, 3), ["6", "0"]);
+});
+
 test("a mistake in a query is told below its token", async () => {
   await open("/ui/search");
   const field = page.getByRole("textbox", { name: "TraceQL" });

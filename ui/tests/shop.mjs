@@ -235,6 +235,15 @@ export function otlp(roll, traces) {
         startTimeUnixNano: nanos(span.start),
         endTimeUnixNano: nanos(span.end),
         attributes: Object.entries(span.attributes ?? {}).map(attribute),
+        ...(span.exception && {
+          events: [
+            {
+              name: "exception",
+              timeUnixNano: nanos(span.end),
+              attributes: Object.entries(span.exception).map(attribute),
+            },
+          ],
+        }),
         ...(span.links && { links: span.links }),
         ...(span.error !== undefined && { status: { code: 2, message: span.error } }),
       });

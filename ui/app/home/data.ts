@@ -6,7 +6,7 @@ import { problemText, type QueryName, type Row, sql } from "../ask/api.ts";
 import { sketchOf, text, time, weighted } from "../ask/sql.ts";
 import { oneOf, quote } from "../ask/traceql.ts";
 import { latestPart, MINUTE_MS, series, volume } from "../ask/volume.ts";
-import { range as parseRange, type Range, stepOf, wholeSteps } from "../time.ts";
+import { ARRIVAL_MS, range as parseRange, type Range, stepOf, wholeSteps } from "../time.ts";
 import { critical, errors, type Failure, type SlowTrace, slowest } from "./lists.ts";
 
 /** The most points of a line. */
@@ -104,7 +104,8 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
   const stepMs = Math.max(stepOf(range, points) * 1000, isExact ? 0 : MINUTE_MS);
   const { from, to } = wholeSteps(range, stepMs);
   // A step that is still filling would look like a drop.
-  const grid = { from, to: Math.min(to, Math.max(from + stepMs, now - (now % stepMs))) };
+  const arrived = now - ARRIVAL_MS;
+  const grid = { from, to: Math.min(to, Math.max(from + stepMs, arrived - (arrived % stepMs))) };
   return {
     requests: unmarked.length > NAMED_MAX ? "{ }" : `{ ${REQUEST}${named} }`,
     unmarked,

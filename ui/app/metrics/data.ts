@@ -3,7 +3,7 @@
 import { seconds } from "../ask/analysis.ts";
 import { json } from "../ask/api.ts";
 import { type AnyValue, type KeyValue, valueText } from "../ask/otlp.ts";
-import type { Range } from "../time.ts";
+import { ARRIVAL_MS, type Range } from "../time.ts";
 
 /** A span that stands for its series. */
 export interface Exemplar {
@@ -136,6 +136,11 @@ function name(series: Series[]) {
     const shown = different.length > 0 ? different : one.labels;
     one.name = shown.map(([key, value]) => (key === "p" ? `p${Number(value) * 100}` : value || '""')).join(" · ");
   }
+}
+
+/** Returns the number of steps that had ended, and whose spans had arrived, when the query ran at `now`. */
+export function finishedSteps(times: number[], now: number): number {
+  return times.filter((time) => time <= now - ARRIVAL_MS).length;
 }
 
 export function withoutGaps(values: Float64Array): Float64Array {

@@ -15,13 +15,18 @@ import { Nothing } from "../search/nothing.tsx";
 import { keepResult } from "../search/result.ts";
 import { count, duration, type Range, stepOf } from "../time.ts";
 import { change, go, type Place, print } from "../url.ts";
-import { type Answer, query as ask, type Exemplar, isDuration, mean, type Series, withoutGaps } from "./data.ts";
+import { type Chart, chartOf } from "./alert.ts";
+import { keysOf } from "./colours.ts";
+import { type Exemplar, finishedSteps, isDuration, mean, type Series, withoutGaps } from "./data.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
 const SHOWN = 20;
 /** The most lines in a plot. The table has all series. */
 const DRAWN = 100;
+/** Shorter steps of a quiet service are mostly empty. They are used only if the chart would have too few. */
+const STEP_SECONDS_MIN = 10;
+const STEPS_MIN = 20;
 
 interface Props {
   query: string;
@@ -34,21 +39,31 @@ interface Props {
   /** The time that all plots of the page mark. */
   cursor: number | null;
   move: (ms: number | null) => void;
+  /** The time of an alert's evaluation, or 0. */
+  alert?: number;
+  /** True if an editor above the chart already shows syntax errors. */
+  hasEditor?: boolean;
+  /** The colours of a page with several charts. `report` tells the page which series this chart has. */
+  colours?: Map<string, number>;
+  report?: (keys: string[]) => void;
 }
 
-export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, move }: Props) {
+export function MetricsPlot(props: Props) {
+  const { query, range, step, style, utc, tenant, cursor, move, alert = 0, hasEditor, colours, report } = props;
   const place = usePlace();
-  const [answer, setAnswer] = useState<Answer | null>(null);
+  const [answer, setAnswer] = useState<(Chart & { finished: number }) | null>(null);
   const [problem, setProblem] = useState("");
   const [isBusy, setBusy] = useState(true);
   const [marked, mark] = useState(-1);
-  const every = step || `${stepOf(range)}s`;
+  const every = step || `${Math.max(stepOf(range), Math.min(STEP_SECONDS_MIN, stepOf(range, STEPS_MIN)))}s`;
   useEffect(() => {
     const stop = new AbortController();
     setBusy(true);
-    ask(query, range, every, EXEMPLARS, stop.signal).then(
+    const asked = Date.now();
+    chartOf(query, range, every, alert, EXEMPLARS, stop.signal).then(
       (answer) => {
-        setAnswer(answer);
+        setAnswer({ ...answer, finished: finishedSteps(answer.times, asked) });
+        report?.(answer.buckets ? [] : keysOf(answer.series));
         setProblem("");
         setBusy(false);
       },
@@ -59,7 +74,8 @@ export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, mo
       },
     );
     return () => stop.abort();
-  }, [query, range, every, tenant]);
+  }, [query, range, every, alert, tenant]);
+  if (hasEditor && problem.includes("parse error at")) return null;
   if (problem) {
     return (
       <pre class="notice bad" role="alert">
@@ -68,14 +84,19 @@ export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, mo
     );
   }
   if (!answer) return <p class="notice quiet">Loading…</p>;
-  const { series, times, buckets } = answer;
+  const { times, buckets, finished } = answer;
+  const keys = keysOf(answer.series);
+  const series = answer.series.map((one, rank) => ({
+    ...one,
+    colour: colours ? (colours.get(keys[rank]) ?? COLOURED) : rank,
+  }));
   if (series.length === 0) return <Nothing query={query} range={range} utc={utc} />;
   const isTime = isDuration(query);
   const show = (value: number) => (isTime ? duration(value * 1e9) : plain(value));
   const points = buckets
     ? []
     : apart(
-        series.slice(0, COLOURED).flatMap(({ exemplars }) => exemplars),
+        series.filter(({ colour }) => colour < COLOURED).flatMap(({ exemplars }) => exemplars),
         range,
       );
   return (
@@ -87,6 +108,9 @@ export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, mo
         points={style === "areas" ? [] : points}
         style={buckets ? "heat" : style === "heat" ? "lines" : style}
         buckets={buckets}
+        finished={finished}
+        thresholds={answer.thresholds}
+        markers={alert ? [{ ms: alert, label: "Alert" }] : []}
         show={show}
         range={range}
         utc={utc}
@@ -104,7 +128,18 @@ export function MetricsPlot({ query, range, step, style, utc, tenant, cursor, mo
         }}
       />
       {answer.partial && <p class="notice bad">{answer.partial}</p>}
-      {!buckets && <SeriesTable series={series} query={query} show={show} mark={mark} place={place} />}
+      {answer.note && <p class="chart-note quiet">{answer.note}</p>}
+      {!buckets && (
+        <SeriesTable
+          series={series}
+          finished={finished}
+          alerted={times.indexOf(alert)}
+          query={query}
+          show={show}
+          mark={mark}
+          place={place}
+        />
+      )}
       <Take
         statement={() => statement(query, range, every)}
         rule={() => metricsRule(query, Math.max(0, ...series.map(({ values }) => largest(values))))}
@@ -138,35 +173,43 @@ export function plain(value: number): string {
   return value.toLocaleString("en-US", { maximumSignificantDigits: 3 });
 }
 
+type Line = Series & { colour: number };
+
 interface TableProps {
-  series: Series[];
+  series: Line[];
+  /** The number of complete steps. Only these count. */
+  finished: number;
+  /** The step that ends at the alert, or -1. */
+  alerted: number;
   query: string;
   show: (value: number) => string;
   mark: (rank: number) => void;
   place: Place;
 }
 
-function SeriesTable({ series, query, show, mark, place }: TableProps) {
-  const figure = (key: string, name: string, of: (values: Float64Array) => number): Column<Series> => ({
-    key,
-    name,
-    isNumber: true,
-    value: ({ values }) => of(values),
-    cell: ({ values }) => show(of(values)),
-  });
+function SeriesTable({ series, finished, alerted, query, show, mark, place }: TableProps) {
+  const figure = (key: string, name: string, of: (values: Float64Array) => number): Column<Line> => {
+    const value = (line: Line) => {
+      const values = line.values.subarray(0, Math.max(finished, alerted + 1));
+      const figure = withoutGaps(values).length > 0 ? of(values) : Number.NaN;
+      return Number.isNaN(figure) ? null : figure;
+    };
+    return { key, name, isNumber: true, value, cell: (line) => (value(line) === null ? "–" : show(value(line) ?? 0)) };
+  };
   const rank = new Map(series.map((one, at) => [one, at]));
-  const columns: Column<Series>[] = [
+  const columns: Column<Line>[] = [
     {
       key: "series",
       name: `${count(series.length)} series${series.length > DRAWN ? `, the first ${DRAWN} are drawn` : ""}`,
       value: ({ name }) => name,
       cell: (one) => (
         <a class="cover" href={print(go(place, "search", { q: spansOf(query, one) }))}>
-          <i class="dot" style={{ background: lineColour(rank.get(one) ?? 0) }} />
+          <i class="dot" style={{ background: lineColour(one.colour) }} />
           {one.name || "all"}
         </a>
       ),
     },
+    ...(alerted >= 0 ? [figure("alert", "At alert", (values) => values[alerted])] : []),
     figure("last", "Last", (values) => withoutGaps(values).at(-1) ?? Number.NaN),
     figure("mean", "Mean", mean),
     figure("largest", "Max", largest),

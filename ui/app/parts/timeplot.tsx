@@ -20,6 +20,8 @@ export type Style = "lines" | "areas" | "heat";
 
 export interface PlotLine {
   name: string;
+  /** The number of its colour. By default, its place in the list. */
+  colour?: number;
   /** NaN where there is no value. */
   values: Float64Array;
   low?: Float64Array;
@@ -38,8 +40,12 @@ interface Props {
   times: number[];
   lines: PlotLine[];
   points?: PlotPoint[];
-  /** Releases, drawn as labelled vertical lines. */
+  /** Releases and alerts, drawn as labelled vertical lines. */
   markers?: { ms: number; label: string }[];
+  /** Drawn as labelled horizontal lines. */
+  thresholds?: number[];
+  /** The number of steps that are complete. The later ones are still filling, and are drawn faintly. */
+  finished?: number;
   style: Style;
   /** Upper ends of the lines in a heat map. */
   buckets?: number[] | null;
@@ -86,7 +92,10 @@ function stacked(lines: PlotLine[]): Float64Array[] {
   });
 }
 
-function scaleOf({ range, lines, points = [], style, buckets, height = 240 }: Props, width: number): Scale {
+function scaleOf(
+  { range, lines, points = [], thresholds = [], style, buckets, height = 240 }: Props,
+  width: number,
+): Scale {
   const [right, bottom] = [width - RIGHT, height - BOTTOM];
   const x = (ms: number) => LEFT + ((ms - range.from) / (range.to - range.from)) * (right - LEFT);
   const ms = (x: number) => range.from + ((x - LEFT) / (right - LEFT)) * (range.to - range.from);
@@ -96,7 +105,7 @@ function scaleOf({ range, lines, points = [], style, buckets, height = 240 }: Pr
     const marks = buckets.filter((_, at) => at % Math.ceil(buckets.length / 6) === 0);
     return { x, ms, y, marks };
   }
-  let most = 0;
+  let most = Math.max(0, ...thresholds.map((value) => value * 1.1));
   const all = style === "areas" ? stacked(lines).slice(-1) : lines.flatMap(({ values, high }) => [values, high ?? []]);
   for (const values of all) for (const value of values) if (value > most) most = value;
   for (const { value } of points) most = Math.max(most, style === "lines" ? value : 0);
@@ -172,12 +181,26 @@ export function TimePlot(props: Props) {
             {label}
           </span>
         ))}
+      {props.thresholds
+        ?.filter((value) => value >= 0 && props.style !== "heat")
+        .map((value) => (
+          <span
+            key={value}
+            class="threshold"
+            style={{ top: `${scale.y(value)}px`, left: `${LEFT}px`, right: `${RIGHT}px` }}
+          >
+            Threshold {show(value)}
+          </span>
+        ))}
       {place >= 0 && !dragged && (
         <Tip
           x={scale.x(times[place])}
           width={width}
           height={height}
-          time={clock(times[place], utc, range.to - range.from < 600_000)}
+          time={
+            clock(times[place], utc, range.to - range.from < 600_000) +
+            (place >= (props.finished ?? times.length) ? ", incomplete" : "")
+          }
           lines={lines}
           place={place}
           show={props.style === "heat" ? (value) => value.toLocaleString("en-US") : show}
@@ -219,7 +242,7 @@ function Tip({ x, width, time, lines, place, show, buckets }: TipProps) {
       <p class="quiet">{time}</p>
       {all.slice(0, TOLD).map(({ name, value, rank }) => (
         <p key={rank}>
-          <i class="dot" style={{ background: buckets ? "var(--accent)" : lineColour(rank) }} />
+          <i class="dot" style={{ background: buckets ? "var(--accent)" : lineColour(lines[rank].colour ?? rank) }} />
           <span>{name}</span>
           <b>{show(value)}</b>
         </p>
@@ -233,7 +256,20 @@ function paint(
   context: CanvasRenderingContext2D,
   width: number,
   scale: Scale,
-  { times, lines, points = [], style, buckets, show, range, utc, cursor, marked, height = 240 }: Props,
+  {
+    times,
+    lines,
+    points = [],
+    style,
+    buckets,
+    show,
+    range,
+    utc,
+    cursor,
+    marked,
+    finished = times.length,
+    height = 240,
+  }: Props,
   dragged: { from: number; to: number; isSelection: boolean } | null,
   near: number,
 ) {
@@ -257,7 +293,7 @@ function paint(
   context.beginPath();
   context.rect(LEFT, 0, right - LEFT + 1, bottom + 1);
   context.clip();
-  const colourOf = (rank: number) => palette.services[rank] ?? palette.other;
+  const colourOf = (rank: number) => palette.services[lines[rank].colour ?? rank] ?? palette.other;
   const isFaint = (rank: number) => marked >= 0 && marked !== rank;
   if (style === "heat" && buckets) {
     const most = Math.log(Math.max(1, ...lines.flatMap(({ values }) => Math.max(0, ...values))) + 1);
@@ -323,6 +359,13 @@ function paint(
     }
     context.globalAlpha = 1;
     context.lineWidth = 1;
+  }
+  if (finished < times.length) {
+    const left = finished > 0 ? scale.x(times[finished - 1]) + 1 : LEFT;
+    context.globalAlpha = 0.75;
+    context.fillStyle = palette.card;
+    context.fillRect(left, 0, right + 1 - left, bottom + 1);
+    context.globalAlpha = 1;
   }
   points.forEach(({ ms, value }, at) => {
     const [x, y, size] = [scale.x(ms), scale.y(value), at === near ? 5.5 : 3.2];

@@ -49,7 +49,7 @@ export async function check(
   const place = (byte: number) => decoder.decode(bytes.subarray(0, byte)).length;
   return {
     problem: error && {
-      message: error.advice ? `${error.message}. ${error.advice}` : error.message,
+      message: error.advice ? `${error.message} – ${error.advice}` : error.message,
       place: error.start === null || error.end === null ? null : [place(error.start), place(error.end)],
     },
     expected: expected && {

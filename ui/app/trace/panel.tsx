@@ -19,6 +19,7 @@ import { LinksOfSpan, PointsHere } from "./linked.tsx";
 import type { Loaded } from "./loaded.ts";
 import { Long, VALUE_MAX } from "./long.tsx";
 import { CLIENT } from "./spans.ts";
+import { type Stack, stacksOf } from "./stacks.tsx";
 
 /** Attributes of more alike spans are not compared. */
 const COMPARED_MAX = 5000;
@@ -37,6 +38,8 @@ interface Props {
   members: number;
   colour: string;
   showAll: () => void;
+  /** Is called with the stack traces that belong below the waterfall. */
+  showStacks: (stacks: Stack[]) => void;
 }
 
 export function Panel(props: Props) {
@@ -56,17 +59,29 @@ function Heading({ loaded: { spans }, span, colour }: Props) {
   );
 }
 
+/** Passes on the stack traces of those of the spans that are selected, and returns their texts. */
+function useStacks(found: Found[] | null, { showStacks }: Props, isSelected: (span: Found) => boolean): Set<string> {
+  const stacks = useMemo(() => stacksOf(found?.filter(isSelected) ?? []), [found]);
+  useEffect(() => {
+    showStacks(stacks);
+    return () => showStacks([]);
+  }, [stacks]);
+  return new Set(stacks.map(({ text }) => text));
+}
+
 function Single(props: Props) {
   const { loaded, span } = props;
   const { id: traceId, spans, tree } = loaded;
   const id = spans.spanId(span);
   const { found, problem } = useFound(traceId, `{ span:id = "${id}" }`);
   const it = found?.find((found) => hexId(found.span.spanId) === id);
+  const stacks = useStacks(found, props, (other) => hexId(other.span.spanId) === id);
   const failure = loaded.failures.get(span);
   const code = failure?.code ? `Failed with ${failure.code}` : failure && "Failed, without a message or a status code";
   const status = it && (it.span.status?.message || code);
   const talk = useMemo(() => it && conversationOf(it.span), [it]);
   const isSaid = ({ key }: KeyValue) => talk !== undefined && !isEmpty(talk) && isMessageKey(key);
+  const isBelow = ({ value }: KeyValue) => stacks.has(valueText(value));
   const said = it?.span.attributes?.filter(isSaid) ?? [];
   return (
     <aside class="card det" aria-label="Selected span">
@@ -95,9 +110,13 @@ function Single(props: Props) {
         <>
           <CallOfModel loaded={loaded} span={span} it={it} own={talk} />
           <LinksOfSpan loaded={loaded} span={span} it={it} />
-          <Attributes title="Attributes" scope="span" attributes={it.span.attributes?.filter((one) => !isSaid(one))} />
+          <Attributes
+            title="Attributes"
+            scope="span"
+            attributes={it.span.attributes?.filter((one) => !isSaid(one) && !isBelow(one))}
+          />
           {said.length > 0 && <AsSent attributes={said} />}
-          <Events it={it} />
+          <Events it={it} isBelow={isBelow} />
           <PointsHere loaded={loaded} span={span} />
           <Attributes title="Resource" scope="resource" attributes={it.resource} />
           <Attributes title="Scope" attributes={scopeOf(it)} />
@@ -216,7 +235,7 @@ function Value({ text, href }: { text: string; href?: string }) {
   );
 }
 
-function Events({ it: { span } }: { it: Found }) {
+function Events({ it: { span }, isBelow }: { it: Found; isBelow: (attribute: KeyValue) => boolean }) {
   if (!span.events?.length) return null;
   // If the span has no start, times count from its first event.
   const start = BigInt(span.startTimeUnixNano ?? 0) || BigInt(span.events[0].timeUnixNano ?? 0);
@@ -231,12 +250,14 @@ function Events({ it: { span } }: { it: Found }) {
           </summary>
           <table>
             <tbody>
-              {(event.attributes ?? []).map(({ key, value }) => (
-                <tr key={key}>
-                  <Key name={key} />
-                  <Value text={valueText(value)} />
-                </tr>
-              ))}
+              {(event.attributes ?? [])
+                .filter((one) => !isBelow(one))
+                .map(({ key, value }) => (
+                  <tr key={key}>
+                    <Key name={key} />
+                    <Value text={valueText(value)} />
+                  </tr>
+                ))}
             </tbody>
           </table>
         </details>
@@ -289,6 +310,7 @@ function Alike(props: Props) {
   const query = isCompared ? `{ name = ${quote(spans.nameOf(span))} && span:parentID = "${parent}" }` : "";
   const { found, problem } = useFound(traceId, query);
   const ids = new Set(all.map((at) => spans.spanId(at)));
+  useStacks(found, props, ({ span }) => ids.has(hexId(span.spanId)));
   const { same, different } = compared((found ?? []).filter(({ span }) => ids.has(hexId(span.spanId))));
   const path = onPath >= 0.99 * summed ? "all of it" : onPath > 0 ? duration(onPath) : "none of it";
   return (

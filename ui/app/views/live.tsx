@@ -193,8 +193,8 @@ export function Live() {
       <section class="card charts live-charts" aria-label="Incoming spans">
         {(
           [
-            ["Spans a second", counts, undefined],
-            ["Errors a second", errors, errors.some((value) => value > 0) ? "errors" : undefined],
+            ["Spans per second", counts, undefined],
+            ["Errors per second", errors, errors.some((value) => value > 0) ? "errors" : undefined],
           ] as const
         ).map(([title, values, kind]) => (
           <div key={title} class="chart">

@@ -2,6 +2,8 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { useKeys } from "../keys.ts";
+import { aroundAlert } from "../metrics/alert.ts";
+import { coloursOf } from "../metrics/colours.ts";
 import { MetricsPlot } from "../metrics/plot.tsx";
 import { Ask } from "../parts/ask.tsx";
 import { useShown, Zoomed } from "../parts/shown.tsx";
@@ -31,6 +33,12 @@ export function Metrics() {
   const place = usePlace();
   const { q, from = "", to = "", tz = "", tenant = "", step = "", style = "lines" } = place.params;
   const queries = q ? listOf(q) : FIRST;
+  const around = aroundAlert(place.params, Date.now());
+  useEffect(() => {
+    if (around) adjust(around);
+  });
+  const [keys, setKeys] = useState<string[][]>([]);
+  const colours = useMemo(() => coloursOf(queries.map((_, at) => keys[at] ?? [])), [keys, q]);
   const [round, setRound] = useState(0);
   const within = useMemo(() => range({ from, to }, Date.now()), [from, to, round]);
   const shown = useShown(within);
@@ -58,7 +66,7 @@ export function Metrics() {
         <label>
           Step{" "}
           <select value={step} onChange={(event) => adjust({ step: event.currentTarget.value })}>
-            {STEPS.map((value) => (
+            {[...new Set([...STEPS, step])].map((value) => (
               <option key={value} value={value}>
                 {value || "automatic"}
               </option>
@@ -94,7 +102,7 @@ export function Metrics() {
               </button>
             )}
           </Ask>
-          {shown && (
+          {shown && !around && (
             <MetricsPlot
               query={query}
               range={shown}
@@ -104,6 +112,10 @@ export function Metrics() {
               tenant={tenant}
               cursor={cursor}
               move={move}
+              alert={Number(place.params.alert) || 0}
+              hasEditor
+              colours={colours}
+              report={(own) => setKeys((all) => Object.assign([...all], { [at]: own }))}
             />
           )}
         </section>

@@ -17,6 +17,7 @@ import { addDetails, analysed, COLOURS, colourOf, type Loaded, rowOf } from "../
 import { TraceServices, TraceTable } from "../trace/others.tsx";
 import { Panel } from "../trace/panel.tsx";
 import { Spans } from "../trace/spans.ts";
+import { type Stack, Stacks } from "../trace/stacks.tsx";
 import { spansStatement } from "../trace/statement.ts";
 import { Summary, titleOf } from "../trace/summary.tsx";
 import { VIEWS, ViewTabs, WATERFALL } from "../trace/tabs.tsx";
@@ -47,6 +48,8 @@ export function TraceView() {
   const [selected, setSelected] = useState(-1);
   /** On a small screen the details are a sheet above the page. */
   const [isSheetOpen, setSheetOpen] = useState(false);
+
+  const [stacks, setStacks] = useState<Stack[]>([]);
 
   const select = (span: number) => {
     setSelected(span);
@@ -169,21 +172,24 @@ export function TraceView() {
         class={`wrap${view !== WATERFALL ? " alone" : loaded?.calls.total.calls ? " with-calls" : ""}`}
         hidden={!hasRows || vs !== ""}
       >
-        <section class="card waterfall" aria-label={VIEWS.find(([key]) => key === view)?.[1] ?? "Waterfall"}>
-          {loaded && view !== WATERFALL && (
-            <div class="tools">
-              <ViewTabs />
-            </div>
-          )}
-          {loaded && view === WATERFALL && waterfall.current && (
-            <Tools loaded={loaded} view={waterfall.current} selected={selected} select={select} />
-          )}
-          <div ref={host} class="grid" hidden={view !== WATERFALL} />
-          {loaded && view === WATERFALL && <Legend loaded={loaded} />}
-          {loaded && view === "flame" && <FlameOfTrace loaded={loaded} showSpan={showSpan} />}
-          {loaded && view === "table" && <TraceTable loaded={loaded} colourOf={colourByName} select={showSpan} />}
-          {loaded && view === "services" && <TraceServices id={id} spans={loaded.spans} tree={loaded.tree} />}
-        </section>
+        <div class="spans">
+          <section class="card waterfall" aria-label={VIEWS.find(([key]) => key === view)?.[1] ?? "Waterfall"}>
+            {loaded && view !== WATERFALL && (
+              <div class="tools">
+                <ViewTabs />
+              </div>
+            )}
+            {loaded && view === WATERFALL && waterfall.current && (
+              <Tools loaded={loaded} view={waterfall.current} selected={selected} select={select} />
+            )}
+            <div ref={host} class="grid" hidden={view !== WATERFALL} />
+            {loaded && view === WATERFALL && <Legend loaded={loaded} />}
+            {loaded && view === "flame" && <FlameOfTrace loaded={loaded} showSpan={showSpan} />}
+            {loaded && view === "table" && <TraceTable loaded={loaded} colourOf={colourByName} select={showSpan} />}
+            {loaded && view === "services" && <TraceServices id={id} spans={loaded.spans} tree={loaded.tree} />}
+          </section>
+          <Stacks stacks={stacks} />
+        </div>
         {loaded && selected >= 0 && view === WATERFALL && (
           <div class={`beside${isSheetOpen ? " open" : ""}`}>
             <button
@@ -200,6 +206,7 @@ export function TraceView() {
               span={selected}
               members={loaded.rows.members(selected)}
               colour={colourOf(loaded)(loaded.spans.service[selected])}
+              showStacks={setStacks}
               showAll={() => {
                 loaded.rows.toggle(selected, true);
                 choose(selected);

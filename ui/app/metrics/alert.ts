@@ -1,0 +1,115 @@
+// The chart of a query with a threshold, such as an alert's. The threshold removes all values that do not pass it, so
+// the query runs again without it.
+
+import { ARRIVAL_MS, type Range } from "../time.ts";
+import { type Answer, query as ask, type Series } from "./data.ts";
+
+const HINTS = /(\s*\bwith\s*\([^()]*\))*\s*$/;
+const THRESHOLD = /[<>]=?\s*(-?\d*\.?\d+(?:e[+-]?\d+)?)(ns|us|µs|ms|s|m|h)?\s*(?:\/\/[^\n]*)?$/;
+const SECONDS: Record<string, number> = { ns: 1e-9, us: 1e-6, µs: 1e-6, ms: 1e-3, s: 1, m: 60, h: 3600 };
+
+/** An alert's chart goes on for this many windows after the alert, and is finer for as many before it. */
+const WINDOWS_AROUND = 3;
+/** The points per window there. The first number that gives whole seconds counts. */
+const POINTS_PER_WINDOW = [5, 4, 3, 2, 1];
+
+/** Splits the comparisons off the end of a metrics query. Durations become seconds. */
+export function withoutThresholds(query: string): { bare: string; thresholds: number[] } {
+  const hints = HINTS.exec(query)?.[0] ?? "";
+  let body = query.slice(0, query.length - hints.length);
+  const thresholds: number[] = [];
+  for (let found = THRESHOLD.exec(body); found; found = THRESHOLD.exec(body)) {
+    thresholds.unshift(Number(found[1]) * (SECONDS[found[2]] ?? 1));
+    body = body.slice(0, found.index).trimEnd();
+  }
+  return { bare: body + hints, thresholds };
+}
+
+/** Returns the window of a rule in milliseconds, if the query and the step are those of an alert's link. */
+export function windowOf(query: string, step: string): number | undefined {
+  const [, count, unit] = /^([1-9]\d*)([smh])$/.exec(step) ?? [];
+  return unit && query.includes("align_to_end=true") ? Number(count) * SECONDS[unit] * 1000 : undefined;
+}
+
+/** An alert's link ends at its evaluation. Returns the parameters that mark this time, and add the time after it. */
+export function aroundAlert(params: Record<string, string>, now: number): Record<string, string> | undefined {
+  const { q = "", step = "", to = "", whole, alert } = params;
+  const window = windowOf(q, step);
+  if (!window || !whole || alert || !/^\d+$/.test(to)) return undefined;
+  const end = Math.min(Number(to) + WINDOWS_AROUND * window, now - ARRIVAL_MS);
+  return { alert: to, to: String(Math.max(Number(to), end)) };
+}
+
+/**
+ * Returns the ranges whose steps together form a sliding window, as a rule evaluates it. The first has a step that ends
+ * at the alert.
+ */
+export function slidingRanges({ from, to }: Range, alert: number, window: number): Range[] {
+  const points = POINTS_PER_WINDOW.find((points) => window % (points * 1000) === 0) ?? 1;
+  const ranges = Array.from({ length: points }, (_, at) => {
+    const phase = alert + (at * window) / points;
+    const last = (ms: number) => phase + Math.floor((ms - phase) / window) * window;
+    if (at === 0) return { from: last(from), to: last(to) };
+    const around = WINDOWS_AROUND * window;
+    return { from: last(Math.max(from, alert - around)), to: last(Math.min(to, alert + around)) };
+  });
+  return ranges.filter(({ from, to }) => from < to);
+}
+
+const keyOf = ({ labels }: Series) => JSON.stringify(labels);
+
+/** Returns the series of the first answer, with the values of all answers. */
+export function merged(answers: Answer[]): Answer {
+  const times = [...new Set(answers.flatMap(({ times }) => times))].sort((a, b) => a - b);
+  const placeOf = new Map(times.map((time, at) => [time, at]));
+  const series = new Map(
+    answers[0].series.map((one): [string, Series] => {
+      const values = new Float64Array(times.length).fill(Number.NaN);
+      return [keyOf(one), { ...one, values, low: undefined, high: undefined }];
+    }),
+  );
+  for (const answer of answers) {
+    for (const one of answer.series) {
+      const values = series.get(keyOf(one))?.values;
+      one.values.forEach((value, at) => {
+        if (values && !Number.isNaN(value)) values[placeOf.get(answer.times[at]) ?? 0] = value;
+      });
+    }
+  }
+  return { ...answers[0], times, series: [...series.values()] };
+}
+
+export interface Chart extends Answer {
+  thresholds: number[];
+  /** Says which series the chart shows, and what is missing. */
+  note: string;
+}
+
+/** Returns the series that pass the query's thresholds at any time, with all their values. If none does, it returns all. */
+export async function chartOf(
+  query: string,
+  range: Range,
+  step: string,
+  alert: number,
+  exemplars: number,
+  signal: AbortSignal,
+): Promise<Chart> {
+  const { bare, thresholds } = withoutThresholds(query);
+  const window = alert ? windowOf(query, step) : undefined;
+  const [main = range, ...shifted] = window ? slidingRanges(range, alert, window) : [];
+  const ranges = thresholds.length > 0 ? [main, ...shifted] : shifted;
+  // Without its threshold, a query may exceed a limit. The values that pass are shown all the same.
+  const asked = Promise.allSettled(ranges.map((range) => ask(bare, range, step, 0, signal)));
+  const passing = await ask(query, main, step, exemplars, signal);
+  const others = (await asked).flatMap((answer) => (answer.status === "fulfilled" ? [answer.value] : []));
+  signal.throwIfAborted();
+  const hasAny = passing.series.length > 0;
+  const notes = [
+    window && `Each point covers the ${step} before it, as in the rule.`,
+    thresholds.length > 0 &&
+      (hasAny ? "Shows the series that cross the threshold." : "No series crosses the threshold."),
+    (others.length < ranges.length || others.some(({ partial }) => partial)) && "Some other values failed to load.",
+  ];
+  const answer = others.length === 0 ? passing : merged(hasAny ? [passing, ...others] : others);
+  return { ...answer, thresholds, note: notes.filter(Boolean).join(" ") };
+}

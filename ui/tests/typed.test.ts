@@ -1,0 +1,98 @@
+// What the search box makes of its input, and what the charts of a page show.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { aroundAlert, merged, slidingRanges, withoutThresholds } from "../app/metrics/alert.ts";
+import { coloursOf, keysOf } from "../app/metrics/colours.ts";
+import { type Answer, finishedSteps } from "../app/metrics/data.ts";
+import { asQuery, traceqlOf } from "../app/search/text.ts";
+
+test("TraceQL stays as it is, and a condition gets its braces", () => {
+  for (const query of ["{ }", "({ a } >> { b })", "{ status = eror", "// why\n{ }", "count() > 1 | { }"]) {
+    assert.equal(asQuery(query), query);
+  }
+  for (const [typed, condition] of [
+    ["status = error", "status = error"],
+    ["duration>1s && kind = server", "duration>1s && kind = server"],
+    ['span.a =~ "b.*"', 'span.a =~ "b.*"'],
+    ["resource.service.name = cart", 'resource.service.name = "cart"'],
+    ["name = GET /cart", 'name = "GET /cart"'],
+    ['http.route="/a b"', '.http.route = "/a b"'],
+    ["http.status_code=500", '(.http.status_code = 500 || .http.status_code = "500")'],
+    ["exception.type=KeyError", 'event.exception.type = "KeyError"'],
+    ["span.cost = 5 && span.n > 1", "span.cost = 5 && span.n > 1"],
+    ["event:name = exception", 'event:name = "exception"'],
+    ["span:status = error", "span:status = error"],
+  ]) {
+    assert.equal(asQuery(typed), `{ ${condition} }`);
+  }
+});
+
+test("anything else is a text, whatever characters it has", () => {
+  const texts = [
+    "KeyError",
+    "status 500",
+    "id=3",
+    "username=bob",
+    "https://a.example/b?c=d",
+    '{"error": 1}',
+    "f(x)",
+    "/a/{id}",
+  ];
+  assert.deepEqual(texts.filter(asQuery), []);
+  assert.equal(traceqlOf('a.b "c"', ["name"]), '{ name =~ "(?i).*a\\\\.b \\"c\\".*" }');
+  assert.equal(traceqlOf('"status = error"', ["name"]), '{ name =~ "(?i).*status = error.*" }');
+  assert.equal(traceqlOf("http://shop/cart", ["span.url.path"]), '{ span.url.path =~ "(?i).*/cart.*" }');
+});
+
+test("a series has one colour on all charts, and the top series of each chart have one", () => {
+  const names = [..."abcdefghijkl"];
+  const colours = coloursOf([names, [...names].reverse(), ["x"]]);
+  const used = names.flatMap((name) => colours.get(name) ?? []);
+  assert.equal(new Set(used).size, used.length);
+  assert.ok([..."abclkjx"].every((name) => colours.has(name)));
+  const key = (...labels: [string, string][]) => keysOf([{ labels }])[0];
+  assert.equal(key(["service", "a"], ["p", "0.95"]), key(["service", "a"]));
+  assert.equal(new Set(keysOf([{ labels: [["p", "0.5"]] }, { labels: [["p", "0.9"]] }])).size, 2);
+});
+
+test("a step is finished once its spans have had time to arrive", () => {
+  assert.equal(finishedSteps([30_000, 60_000, 90_000], 65_000), 1);
+  assert.equal(finishedSteps([30_000, 60_000, 90_000], 75_000), 2);
+});
+
+test("the thresholds are the comparisons at the end of a query", () => {
+  const cases: [string, string, number[]][] = [
+    ["{ } | rate() > 0.05\nwith (exact=true)", "{ } | rate()\nwith (exact=true)", [0.05]],
+    ["{ } | max_over_time(duration) >= 500ms // slow", "{ } | max_over_time(duration)", [0.5]],
+    ["({ } | rate()) * 100 > 1 < 5", "({ } | rate()) * 100", [1, 5]],
+    ["{ duration > 1s } | rate()", "{ duration > 1s } | rate()", []],
+  ];
+  for (const [query, bare, thresholds] of cases) assert.deepEqual(withoutThresholds(query), { bare, thresholds });
+});
+
+test("an alert's chart goes on after the alert, with a sliding window", () => {
+  const minute = 60_000;
+  const link = { q: "{ } | rate() with (align_to_end=true)", step: "5m", whole: "1", to: String(60 * minute) };
+  assert.deepEqual(aroundAlert(link, 500 * minute), { alert: link.to, to: String(75 * minute) });
+  assert.equal(aroundAlert({ ...link, alert: link.to }, 500 * minute), undefined);
+  assert.equal(aroundAlert({ ...link, q: "{ } | rate()" }, 500 * minute), undefined);
+  const ranges = slidingRanges({ from: 0, to: 62 * minute }, 60 * minute, 5 * minute);
+  assert.deepEqual(
+    ranges.map(({ to }) => to / minute),
+    [60, 61, 62, 58, 59],
+  );
+  const answer = (times: number[], all: Record<string, number[]>): Answer => ({
+    times,
+    partial: "",
+    buckets: null,
+    series: Object.entries(all).map(([name, values]) => ({
+      name,
+      labels: [["service", name]],
+      values: Float64Array.from(values),
+      exemplars: [],
+    })),
+  });
+  const { times, series } = merged([answer([2], { a: [9] }), answer([1, 3], { a: [1, 4], b: [0, 0] })]);
+  assert.deepEqual([times, series.map(({ values }) => [...values])], [[1, 2, 3], [[1, 9, 4]]]);
+});
