@@ -3,14 +3,14 @@
 use skein_base::{error::Result, stop, time::Window};
 
 use crate::{
-    answers::{Changes, Incident, IncidentKind, Release},
+    answers::{Changes, Incident, IncidentKind, OriginType, Release},
     fallback::{self, Cascade},
     find::{self, Detail},
     forest::Forest,
     history::{History, baseline_end, old_until, within_limits},
     impact,
     merge::{self, Fault},
-    origin, recovery, releases, report, same_cause,
+    origin, overload, recovery, releases, report, same_cause,
     sample::Sample,
     source::Source,
     spans::Spans,
@@ -26,6 +26,9 @@ const RANKED_SECONDS_MIN: f64 = 60.0;
 
 /// Symptoms of different kinds belong to one fault if they end within this time, as its queues drain.
 const DRAIN_SECONDS_MAX: u32 = 60;
+
+/// The callers of a failing node or zone show its fault within this time.
+const SPREAD_SECONDS_MAX: u32 = 60;
 
 /// The result for one window.
 #[derive(Default)]
@@ -105,6 +108,25 @@ fn is_failing(incident: &Incident) -> bool {
     incident.kind == IncidentKind::Errors && incident.end.is_none()
 }
 
+/// A failing node or zone breaks its callers. With little traffic some of their incidents stay apart
+/// from it, and may have hit more requests.
+fn rank_places_first(incidents: &mut [(f64, Incident)]) {
+    for at in 0..incidents.len() {
+        let place = &incidents[at].1;
+        if !matches!(place.origin.origin_type, OriginType::Node | OriginType::Zone) {
+            continue;
+        }
+        let callers = incidents.iter().filter(|(_, it)| {
+            matches!(it.origin.origin_type, OriginType::Service | OriginType::Operation)
+                && (it.kind, it.end.is_some()) == (place.kind, place.end.is_some())
+                && it.start.abs_diff(place.start) <= SPREAD_SECONDS_MAX
+                && place.services.contains(&it.origin.service)
+        });
+        let weight = callers.fold(incidents[at].0, |most, it| most.max(it.0.next_up()));
+        incidents[at].0 = weight;
+    }
+}
+
 fn has_silence(faults: &[Fault]) -> bool {
     faults.iter().any(|fault| matches!(fault.finding.detail, Detail::Silence { is_called: true }))
 }
@@ -127,7 +149,7 @@ impl Outcome {
         let releases = releases::find(visits);
         let faults = same_cause::merge(origin::choose(faults, visits, &releases)?, visits);
         let (faults, cascades) = fallback::merge(faults, visits);
-        let faults = widespread::merge(faults, visits);
+        let faults = widespread::merge(overload::blame_callers(faults, visits), visits);
         let mut outcome = Self { releases, cascades, ..Self::default() };
         let mut measured = Vec::new();
         for fault in faults {
@@ -242,6 +264,7 @@ impl Outcome {
     }
 
     fn into_changes(mut self, window: Window) -> Changes {
+        rank_places_first(&mut self.incidents);
         self.incidents.sort_by(|a, b| b.0.total_cmp(&a.0));
         self.incidents.sort_by_key(|it| it.1.end.is_some());
         let omitted = self.omitted + self.incidents.len().saturating_sub(INCIDENTS_MAX);

@@ -21,7 +21,8 @@
 //! | `scan`, `rise` | find the period in which a share, or a size, is higher |
 //! | `find` | one search per kind of incident |
 //! | `merge`, `fallback`, `same_cause` | join the findings of one fault, the faults of a cascade, and errors with one message |
-//! | `components`, `vanished`, `origin` | the candidates for a fault's origin, and the choice among them |
+//! | `components`, `vanished`, `unreachable`, `origin` | the candidates for a fault's origin, and the choice among them |
+//! | `overload` | a service that overloads its database |
 //! | `widespread` | a slowdown of everything |
 //! | `impact`, `timeouts` | separate incidents from harmless changes, and count affected requests |
 //! | `labels`, `wording`, `names` | semantic conventions; the wording of libraries; ids in span names |
@@ -56,6 +57,7 @@ mod names;
 mod nesting;
 mod old_faults;
 mod origin;
+mod overload;
 mod ranking;
 mod recovery;
 mod releases;
@@ -73,6 +75,7 @@ mod statistics;
 mod targets;
 mod text;
 mod timeouts;
+mod unreachable;
 mod vanished;
 mod visits;
 mod widespread;

@@ -21,6 +21,7 @@ use crate::{
     statistics::{difference_at_least, median, quantile},
     targets,
     text::{duration_condition, percent},
+    unreachable,
     vanished::{self, Vanished},
     visits::{Role, Use, Visits},
 };
@@ -186,6 +187,11 @@ impl<'a> Symptoms<'a> {
         if finding.fails_in(Role::Unanswered, visits) {
             vanished = vanished::components(finding, visits);
             vanished.certain.retain(|_, share| *share >= COVERAGE_MIN);
+            if vanished.certain.is_empty() {
+                vanished.certain = unreachable::places(finding, visits);
+                vanished.certain.retain(|_, share| *share >= COVERAGE_MIN);
+                vanished.is_partial = true;
+            }
         }
         Self { period, coverage, vanished, peers, test }
     }
@@ -229,7 +235,9 @@ impl<'a> Symptoms<'a> {
     ) -> Option<String> {
         let (place, summary) = (origin.class.origin_type(), &finding.summary);
         if self.vanished.certain.contains_key(&origin) {
-            return Some(format!("{summary}; this {place} has stopped serving"));
+            let state =
+                if self.vanished.is_partial { "loses traffic" } else { "has stopped serving" };
+            return Some(format!("{summary}; this {place} {state}"));
         }
         let symptom = match (origin.class, &self.test) {
             (Class::Caller | Class::Callee | Class::Mentioned, _) | (_, Test::Among(_)) => {
@@ -355,7 +363,7 @@ impl<'a> Search<'_, 'a> {
         let detail = &self.finding.detail;
         let (is_shared, is_confined) = match component.class {
             class if self.own.vanished.certain.contains_key(&component) => {
-                (services > 1, class == Class::Pod)
+                (services > 1 || self.own.vanished.is_partial, class == Class::Pod)
             }
             Class::Version => (false, stands_out || self.begins_with_release(component)),
             Class::Pod => (false, stands_out),

@@ -28,6 +28,12 @@ pub(crate) const LARGE_FACTOR: f64 = 4.0;
 /// is not large, and again if it has ended.
 const DOUBT: f64 = 3.0;
 
+/// Fewer observations do not show the usual range: their 95th percentile is their maximum.
+const BASELINE_MIN: usize = 20;
+
+/// A request that loses this many seconds is slow by any baseline.
+const OBVIOUS_SECONDS: f64 = 0.25;
+
 /// The limits are the powers of two up to this exponent.
 const DOUBLINGS_MAX: i32 = 16;
 
@@ -66,6 +72,12 @@ impl Rise {
         let spared = self.episode.cells.clone().filter(|at| self.hits.binary_search(at).is_err());
         spared.chain(self.outside.iter().copied())
     }
+}
+
+/// Returns whether `baseline` observations are enough to call a loss of `added_seconds` a fault. The
+/// first requests to a new service are often tests that do less work than real ones.
+pub(crate) fn has_baseline(baseline: usize, added_seconds: f64) -> bool {
+    baseline >= BASELINE_MIN || added_seconds >= OBVIOUS_SECONDS
 }
 
 /// Returns the rises of observations that are in the order of time. Of rises that overlap, it

@@ -18,6 +18,8 @@ pub(crate) struct Vanished<'a> {
     pub(crate) certain: BTreeMap<Component<'a>, f64>,
     /// All of them. A service with little traffic can only confirm what others show.
     pub(crate) possible: BTreeSet<Component<'a>>,
+    /// Whether the `certain` ones still serve, and only [lose traffic](crate::unreachable).
+    pub(crate) is_partial: bool,
 }
 
 /// The requests of a service before and during a finding.

@@ -121,7 +121,12 @@ impl Calls<'_> {
             })
             .collect();
         let rises = rise::rises(&sizes, self.peers, self.visits.complete_until, false, |rise| {
+            let seconds = |places: &[usize]| median(places.iter().map(|&at| sizes[at].seconds));
             rise.factor >= REPEATS_FACTOR
+                && rise::has_baseline(
+                    rise.outside.len(),
+                    seconds(&rise.hits) - seconds(&rise.outside),
+                )
         });
         rises.iter().map(|rise| self.of_repeats(rise)).collect()
     }

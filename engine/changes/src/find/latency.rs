@@ -168,6 +168,7 @@ impl<'a> Search<'a> {
         let matters = |rise: &Rise| {
             let part = self.added(rise) / self.request_seconds(rise);
             SIZES_MIN.iter().any(|&(factor, least)| rise.factor >= factor && part >= least)
+                && rise::has_baseline(self.baseline(rise), self.added(rise))
         };
         let rises = rise::rises(&sizes, peers, self.visits.complete_until, true, matters);
         rises.iter().filter_map(|rise| self.finding(sample, rise)).collect()
@@ -175,6 +176,14 @@ impl<'a> Search<'a> {
 
     fn added(&self, rise: &Rise) -> f64 {
         median(rise.hits.iter().map(|&at| self.times[at].actual)) * (1.0 - 1.0 / rise.factor)
+    }
+
+    /// Counts the healthy traces with the operations that are slow. Those of the service's other
+    /// operations say nothing about their usual time.
+    fn baseline(&self, rise: &Rise) -> usize {
+        let operations = |&at: &usize| self.traces[at].iter().map(|visit| visit.operation);
+        let slow = frequent(rise.hits.iter().flat_map(operations));
+        rise.outside.iter().filter(|&at| operations(at).any(|it| slow.contains(&it))).count()
     }
 
     /// Returns the usual duration of the requests that reach the service.

@@ -5,6 +5,7 @@ mod differences;
 mod generated;
 mod libraries;
 mod live;
+mod origins;
 mod patterns;
 mod platform;
 mod recorded;

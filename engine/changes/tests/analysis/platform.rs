@@ -33,6 +33,8 @@ pub(super) enum Event {
     ApiHangs,
     SlowNode,
     ZoneLosesPackets,
+    PartitionedZone,
+    ZoneDropsCalls,
     CallerCutOff,
     Outage,
     HalfThenAllRefused,
@@ -140,9 +142,10 @@ impl Platform {
             }
             Event::ApiRefuses | Event::ApiHangs => (Some(OriginType::Host), API),
             Event::SlowNode | Event::DeadNode => (Some(OriginType::Node), NODES[self.target.node]),
-            Event::ZoneLosesPackets | Event::DeadZone => {
-                (Some(OriginType::Zone), ZONES[self.target.node % 3])
-            }
+            Event::ZoneLosesPackets
+            | Event::DeadZone
+            | Event::PartitionedZone
+            | Event::ZoneDropsCalls => (Some(OriginType::Zone), ZONES[self.target.node % 3]),
             Event::FailingCanary | Event::SlowRelease => (Some(OriginType::Version), "2.0"),
             Event::FailingPod => (Some(OriginType::Pod), self.target.name),
             Event::StuckPartition => (Some(OriginType::Queue), QUEUE),
@@ -312,9 +315,15 @@ impl Platform {
         let client = self.open(from, "GET", Kind::Client, Some(parent), start);
         self.set(client, "server.address", SERVICES[callee]);
         let (to, age) = (self.pod(callee), self.now - self.during.start);
+        let ends_in_zone =
+            [from, to].iter().filter(|pod| pod.node % 3 == self.target.node % 3).count();
         let is_refused = match self.event_in(callee) {
             _ if self.acts(Event::DeadNode) => to.node == self.target.node,
             _ if self.acts(Event::DeadZone) => to.node % 3 == self.target.node % 3,
+            _ if self.acts(Event::PartitionedZone) => ends_in_zone == 1,
+            _ if self.acts(Event::ZoneDropsCalls) => {
+                ends_in_zone > 0 && self.random.random_bool(0.6)
+            }
             Event::Outage => true,
             Event::HalfThenAllRefused => age > 300.0 || self.random.random_bool(0.5),
             Event::CrashLoop => to.node == self.target.node && age % 40.0 < 30.0,
@@ -324,8 +333,10 @@ impl Platform {
             return self.close(client, start, start + 0.001, Some("connection refused"));
         }
         let mut gap = self.seconds(0.001);
-        let is_in_zone = [from, to].iter().any(|pod| pod.node % 3 == self.target.node % 3);
-        if self.acts(Event::ZoneLosesPackets) && is_in_zone && self.random.random_bool(self.share) {
+        if self.acts(Event::ZoneLosesPackets)
+            && ends_in_zone > 0
+            && self.random.random_bool(self.share)
+        {
             gap += 0.2;
         }
         let (end, failed) = self.serve(to, Some(client), start + gap / 2.0);
