@@ -212,7 +212,7 @@ fn tables_that_are_left_out_for_their_size_change_no_answer() {
         Habits { limits, ..HABITS }
     }
     wait(async {
-        let (mut random, mut scanned) = (Random::new(seed()), Vec::new());
+        let (mut random, mut scanned) = (Random::new(seed("tables")), Vec::new());
         for habits in [habits::<10>(), habits::<40>(), habits::<120>()] {
             let (store, indexer) = indexed_with(habits).await;
             // Late spans make some minutes denser, and the rows of others stale.
