@@ -199,8 +199,8 @@ pub struct JobLimits {
     pub split_spans: u64,
     /// A part with this many spans is not copied for a few new ones until its trace is quiet for an hour.
     pub settled_spans: u64,
-    /// A segment that needs no rollup gets one if it has at most this many rows per span. This is 0 except in
-    /// tests of the segments that 0.5.0 and earlier versions wrote.
+    /// A segment of small blocks has no rollup if this would have more rows than this share of its spans.
+    /// From 1 on, a segment of large blocks gets one too, as it did in 0.5.0.
     pub rollup_fraction: f64,
     /// The memory for the jobs of a process, which runs one at a time.
     pub memory_bytes: u64,
@@ -219,7 +219,7 @@ impl JobLimits {
             merged_level: settings.max_compaction_level,
             split_spans: skein_source::split::WHOLE_TRACE_SPANS_MAX,
             settled_spans: 4096,
-            rollup_fraction: 0.0,
+            rollup_fraction: 0.05,
             memory_bytes: settings.memory_bytes,
             tables: TableLimits::DEFAULT,
         }

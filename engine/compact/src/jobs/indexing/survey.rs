@@ -37,6 +37,9 @@ use crate::jobs::{
 /// The most ranges in the times of a block.
 const BLOCK_TIMES_MAX: usize = 4;
 
+/// A segment gets a rollup if at least one in this many of its spans is in a small block.
+const ROLLUP_FROM_ONE_IN: u64 = 10;
+
 /// With two, the next row group is read while the present one is worked on.
 const READS_AT_ONCE: usize = 2;
 
@@ -211,8 +214,8 @@ impl Survey {
                 TableMember { hidden, groups: Vec::new() },
             );
         }
-        // Only downsampling needs a rollup beside the tables. It also goes on for rows that an earlier one has
-        // counted: a purge must not lose their counts, and a scan would add a downsampled row with its weight.
+        // A rollup goes on for rows that an earlier one has counted: a purge must not lose their counts, and a
+        // scan would add a downsampled row with its weight.
         let is_weighted =
             |it: &Member| it.counting == Counting::Here && it.meta.downsampled.is_some();
         let needs_rollup = members.iter().any(is_weighted)
@@ -220,7 +223,15 @@ impl Survey {
                 Work::Index { needs_rollup, .. } => needs_rollup,
                 _ => has_corrections,
             };
-        let rollup_fraction = if needs_rollup { 1.0 } else { limits.rollup_fraction };
+        // Otherwise it pays only for blocks that are too small for the tables.
+        let small = members.iter().filter(|it| !limits.tables.admit_to_span_table(&it.meta));
+        let small_spans: u64 = small.map(|it| it.meta.total_spans).sum();
+        let pays = small_spans * ROLLUP_FROM_ONE_IN >= spans || limits.rollup_fraction >= 1.0;
+        let rollup_fraction = match (needs_rollup, pays) {
+            (true, _) => 1.0,
+            (false, true) => limits.rollup_fraction,
+            (false, false) => 0.0,
+        };
         let counts_calls = has_call_table(indexing.manifest)
             || members.iter().any(|it| limits.tables.admit(&it.meta, it.is_patch));
         let (mut blocks, mut groups) = (Vec::new(), 0);
