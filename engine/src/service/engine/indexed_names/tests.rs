@@ -198,7 +198,7 @@ impl Catalogs {
             }
             let name = format!("name {}", start / SECOND);
             let fields = SpanFields {
-                trace_id: u128::from(start).to_be_bytes(),
+                trace_id: u128::from(start + u64::from(number)).to_be_bytes(),
                 span_id: span.to_be_bytes(),
                 start_unix_nano: start,
                 end_unix_nano: start + 1000,
