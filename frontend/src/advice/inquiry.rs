@@ -140,6 +140,8 @@ impl<'a> Inquiry<'a> {
             async move { queries.tag_values(&tenant, request, None).await }
         };
         let mut values = merge::tags::values(self.ask(values).await?, request.limits).values;
+        // The same advice for the same spans, whether they are live or in blocks.
+        values.sort_by(|a, b| (&a.r#type, &a.value).cmp(&(&b.r#type, &b.value)));
         let (found, mut bytes_left) = (values.len(), VALUE_BYTES_MAX);
         merge::tags::cut(&mut values, VALUES_MAX, &mut bytes_left, |value| value.value.len());
         let is_cut = values.len() < found;
