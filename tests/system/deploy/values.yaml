@@ -266,6 +266,19 @@ serious values without effect:
   fails: ["retention: has no effect", multitenancy_enabled, minio.enabled, enterprise.enabled, memberlist.tls_enabled,
     storage.traces.backend, tempo.persistence, gateway.basicauth.enabled]
 
+an Ingress without hosts:
+  values: { gateway: { enabled: true, ingress: { enabled: true } } }
+  fails: [gateway.ingress.hosts]
+
+an Ingress lets large batches pass:
+  values:
+    gateway:
+      enabled: true
+      ingress: { enabled: true, annotations: { nginx.org/client-max-body-size: 64m }, hosts: [{ host: a.example, paths: [{ path: / }] }] }
+  equal:
+    Ingress/tempo-skein-gateway/metadata/annotations:
+      { nginx.ingress.kubernetes.io/proxy-body-size: 32m, nginx.org/client-max-body-size: 64m }
+
 two retentions:
   values: { tempo: { retention: 1h }, compactor: { config: { compaction: { block_retention: 2160h } } } }
   fails: ["tempo.retention: 1h", "block_retention: 2160h"]

@@ -117,6 +117,7 @@ stringData:
 {{- range $values.service.additionalPorts }}{{ $ports = append $ports (merge dict . (dict "targetPort" .port)) }}{{ end }}
 {{- include "skein.service" (dict "ctx" . "name" $name "component" "gateway" "values" $values.service "ports" $ports "spec" (pick $values.service "clusterIP")) }}
 {{- if $values.ingress.enabled }}
+{{- if not $values.ingress.hosts }}{{ fail "gateway.ingress.hosts: an Ingress needs at least one host" }}{{ end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -127,10 +128,10 @@ metadata:
     {{- with $values.ingress.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- with $values.ingress.annotations }}
   annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+    {{- /* By default, these controllers refuse bodies above 1 MB, and exporters then drop the batch. */}}
+    {{- $limits := dict "nginx.ingress.kubernetes.io/proxy-body-size" "32m" "nginx.org/client-max-body-size" "32m" }}
+    {{- merge (deepCopy ($values.ingress.annotations | default dict)) $limits | toYaml | nindent 4 }}
 spec:
   {{- with $values.ingress.ingressClassName }}
   ingressClassName: {{ . }}
