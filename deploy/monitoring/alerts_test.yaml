@@ -174,6 +174,18 @@ tests:
             exp_annotations: { summary: 'Schedulers are running, but none can write its heartbeat to the bucket. Indexing, retention and deletions may have stopped.', runbook_url: 'docs/runbooks/alerts.md#skeinschedulerinactive' }
           - exp_labels: { namespace: c, severity: critical }
             exp_annotations: { summary: 'Schedulers are running, but none can write its heartbeat to the bucket. Indexing, retention and deletions may have stopped.', runbook_url: 'docs/runbooks/alerts.md#skeinschedulerinactive' }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_disk_available_bytes{instance="a",directory="blocks"}', values: 5x20 }
+      - { series: 'skein_disk_size_bytes{instance="a",directory="blocks"}', values: 100x20 }
+      - { series: 'skein_disk_available_bytes{instance="b",directory="wal"}', values: 50x20 }
+      - { series: 'skein_disk_size_bytes{instance="b",directory="wal"}', values: 100x20 }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: SkeinDiskFillingUp
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations: { summary: 'Only 5% of a disk of a is free. A full disk stops ingestion.', runbook_url: 'docs/runbooks/alerts.md#skeindiskfillingup' }
   # A single permanent refusal fires. Retried requests and other signals do not.
   - interval: 1m
     input_series:

@@ -149,7 +149,10 @@ mod system {
 
     use super::*;
     use crate::{
-        storage::stores::spans::{count, send},
+        storage::{
+            durability::SmallDisk,
+            stores::spans::{count, send},
+        },
         support::{
             fleet::Fleet,
             harness::{Addresses, Client},
@@ -185,6 +188,15 @@ mod system {
         };
         let (otlp_grpc, otlp_http) = (of("otlp grpc"), of("otlp http"));
         Client::new(Addresses { http: of("http"), grpc: of("grpc"), otlp_grpc, otlp_http })
+    }
+
+    #[test]
+    fn a_nearly_full_disk_is_named_before_it_stops_ingestion() {
+        let dir = home();
+        let _disk = SmallDisk::mount(dir.path().join("blocks"), 16 << 20).unwrap();
+        fs::write(dir.path().join("blocks/filler"), vec![1_u8; 15 << 20]).unwrap();
+        let server = Attempt::of(Command::new(binary()), dir.path(), json!({}));
+        server.assert(true, &["the disk is nearly full", "size_bytes=16777216"]);
     }
 
     #[test]

@@ -431,10 +431,10 @@ fn damage_newest(wal: &Path, damage: Damage) {
 }
 
 /// A small file system in memory; gone when dropped.
-struct SmallDisk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(at: PathBuf, bytes: u64) -> Result<Self, String> {
+    pub fn mount(at: PathBuf, bytes: u64) -> Result<Self, String> {
         std::fs::create_dir_all(&at).unwrap();
         let done = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"])

@@ -18,6 +18,7 @@
 //! | `tempo_log` | a warning about spans that a Tempo has left in its log |
 //! | `wal_checks` | looks for unflushed spans that no replay brings back |
 //! | `write_checks` | whether the directories and the bucket accept writes |
+//! | `disk_space` | the free space on the disks of the WAL and of local blocks |
 //! | `misplaced` | a warning about blocks that lie one folder away from where the settings look |
 //! | [`tasks`] | background tasks, and those that every process runs |
 //! | `neighbours` | which ingesters of a cluster have died, and who takes over their logs |
@@ -40,6 +41,7 @@ pub mod access;
 mod admission;
 pub mod cluster;
 pub mod control;
+mod disk_space;
 mod erasure;
 mod health;
 mod identity;
@@ -253,8 +255,9 @@ async fn serve(
     }
     let ports = Ports { receivers, api, listeners, pages };
     let addresses = ports.addresses();
+    let disks = disk_space::Disks::of(&shared)?;
     let _following = process.follow_readiness();
-    let tasks = CommonTasks::start(&shared, &storage, ports, user_overrides, &stop).await;
+    let tasks = CommonTasks::start(&shared, &storage, ports, user_overrides, disks, &stop).await;
     if let Some(member) = &member {
         member.wait_until_ready(&stop_asked).await;
     }

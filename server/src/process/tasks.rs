@@ -8,8 +8,8 @@ use skein_ingest::receivers::all::ReceiverServer;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Addresses, ProcessContext, access, overrides, storage::Storage, user_overrides,
-    user_overrides::UserOverridesStore,
+    Addresses, ProcessContext, access, disk_space::Disks, overrides, storage::Storage,
+    user_overrides, user_overrides::UserOverridesStore,
 };
 use crate::{
     process::control::StopHandle,
@@ -47,7 +47,7 @@ impl Ports {
 pub struct CommonTasks {
     /// Accepts spans.
     pub receivers: Task,
-    /// Read the list of blocks, the limits and the keys of clients again from time to time.
+    /// Read the list of blocks, the limits, the keys of clients and the free disk space from time to time.
     pub refreshers: Vec<Task>,
     /// Answers the API.
     pub api: Task,
@@ -55,11 +55,12 @@ pub struct CommonTasks {
 
 impl CommonTasks {
     /// Starts the tasks. If the receivers or the API fail, they stop the process.
-    pub async fn start(
+    pub(super) async fn start(
         shared: &Arc<ProcessContext>,
         storage: &Storage,
         ports: Ports,
         user_overrides: Option<Arc<UserOverridesStore>>,
+        disks: Disks,
         stop: &StopHandle,
     ) -> Self {
         let (addresses, settings) = (ports.addresses(), shared.settings.clone());
@@ -73,6 +74,7 @@ impl CommonTasks {
             overrides::spawn(shared),
             access::spawn(shared).await,
             user_overrides::spawn(user_overrides),
+            disks.spawn().await,
         ];
         let access = shared.access.clone();
         let api = Task::spawn("API", |stopped| {

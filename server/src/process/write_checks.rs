@@ -27,7 +27,7 @@ pub(super) fn is_writer(settings: &Settings) -> bool {
     }
 }
 
-fn has_wal_on_disk(settings: &Settings) -> bool {
+pub(super) fn has_wal_on_disk(settings: &Settings) -> bool {
     matches!(settings.mode(), Ok(Mode::Single)) && settings.ingester.log.backend == LogBackend::Disk
 }
 

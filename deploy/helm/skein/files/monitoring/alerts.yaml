@@ -24,6 +24,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has found a corrupt WAL segment. Acknowledged spans may be lost.'
           runbook_url: docs/runbooks/alerts.md#skeinwalcorrupt
+      - alert: SkeinDiskFillingUp
+        expr: min by (cluster, namespace, instance) (skein_disk_available_bytes / skein_disk_size_bytes) < 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Only {{ $value | humanizePercentage }} of a disk of {{ $labels.instance }} is free. A full disk stops ingestion.'
+          runbook_url: docs/runbooks/alerts.md#skeindiskfillingup
       - alert: SkeinSendersWait
         expr: sum by (cluster, namespace, instance) (rate(skein_ingester_delayed_pushes_total[5m])) > 0
         for: 10m
