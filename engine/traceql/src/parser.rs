@@ -50,7 +50,7 @@ const CHAIN_TERMS_MAX: usize = 16;
 const PATTERNS_MAX: usize = 256;
 
 /// Advice for a condition without braces around it.
-const IN_BRACES: &str = "a filter stands in braces, as in { name = \"a\" }";
+const IN_BRACES: &str = "put the condition in braces, as in { name = \"a\" }";
 
 /// Advice for a duration with a unit of other tools, such as `5sec`.
 const UNITS: &str = "the units of durations are ns, us, ms, s, m and h, as in 5ms";

@@ -166,7 +166,7 @@ fn errors_suggest_the_intended_word() {
     check_advice("{ } | avg(duration)", "the value itself is avg_over_time(duration)");
     check_advice("{ } | count()", "the value itself is count_over_time()");
     check_advice("{ } | count() + 1", "expected a comparison such as > 1");
-    check_advice("shop", "a filter stands in braces, as in { name = \"a\" }");
+    check_advice("shop", "put the condition in braces, as in { name = \"a\" }");
     check_advice("{ .a = 1 and .b = 2 }", "the operator is &&");
     check_advice("{ .a == 1 }", "equality is written with one =");
     check_advice("{ } | cuont() > 1", "did you mean count?");
