@@ -203,7 +203,7 @@ fn only_late_spans_are_scanned_and_only_until_they_are_indexed() {
 
 #[test]
 fn tables_that_are_left_out_for_their_size_change_no_answer() {
-    const fn habits<const PERCENT: u8>() -> Habits {
+    const fn habits<const PERCENT: u16>() -> Habits {
         let limits = |it: &mut skein_compact::jobs::JobLimits| {
             let rows_per_span_max = f64::from(PERCENT) / 100.0;
             it.tables =
@@ -212,8 +212,9 @@ fn tables_that_are_left_out_for_their_size_change_no_answer() {
         Habits { limits, ..HABITS }
     }
     wait(async {
-        let (mut random, mut scanned) = (Random::new(seed("tables")), Vec::new());
-        for habits in [habits::<10>(), habits::<40>(), habits::<120>()] {
+        let (seed, mut scanned) = (seed("tables"), Vec::new());
+        for habits in [habits::<20>(), habits::<150>(), habits::<2_000>()] {
+            let mut random = Random::new(seed);
             let (store, indexer) = indexed_with(habits).await;
             // Late spans make some minutes denser, and the rows of others stale.
             for id in 2..4 {
