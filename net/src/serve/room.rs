@@ -10,9 +10,13 @@ use tokio::sync::Notify;
 
 use super::{ACCEPT_PAUSE, timeouts::after};
 
+/// The files that an idle process has open, for its runtimes, listeners and WAL.
+const OWN_FILES: usize = 32;
+
 /// The connections of all ports. From three quarters of the open files on, idle ones are closed.
 pub(super) static PROCESS: LazyLock<Arc<Room>> = LazyLock::new(|| {
-    Room::new(raise_open_files_limit() / 4 * 3, "raise the hard limit of open files (ulimit -Hn)")
+    let files = raise_open_files_limit().saturating_sub(OWN_FILES).max(OWN_FILES);
+    Room::new(files / 4 * 3, "raise the hard limit of open files (ulimit -Hn)")
 });
 
 /// Waits while connections take seven eighths of the open files. Closing idle ones takes seconds,
