@@ -316,12 +316,12 @@ mod tests {
         check(
             20,
             0,
-            "range specified by start and end exceeds 168h0m0s. received start=20 end=1700000001 (read.max_search_duration in the overrides)",
+            "range specified by start and end exceeds 168h0m0s. received start=20 end=1700000001 (query_frontend.search.max_duration)",
         );
         check(
             1000,
             1001 + 168 * 3600,
-            "range specified by start and end exceeds 168h0m0s. received start=1000 end=605801 (read.max_search_duration in the overrides)",
+            "range specified by start and end exceeds 168h0m0s. received start=1000 end=605801 (query_frontend.search.max_duration)",
         );
     }
 

@@ -130,8 +130,8 @@ async fn wrong_search_parameters_are_named() {
     )
     .await;
     check(
-        "start=1&end=604802 (query_frontend.search.max_duration)",
-        "range specified by start and end exceeds 168h0m0s. received start=1 end=604802",
+        "start=1&end=604802",
+        "range specified by start and end exceeds 168h0m0s. received start=1 end=604802 (query_frontend.search.max_duration)",
     )
     .await;
     check("q=%7B%7D&tags=a%3Db", "invalid request: can't specify tags and q in the same query")
