@@ -227,8 +227,9 @@ mod system {
         let blocks = dir.path().join("blocks");
         create(&blocks, USER, 0o755);
         [".snapshot", "backup"].iter().for_each(|name| create(&blocks.join(name), 0, 0o700));
-        let scrubbing = json!({ "compactor": { "compaction": { "scrub_interval": "1s" } } });
-        let server = Attempt::of(as_user(), dir.path(), scrubbing);
+        let scrubbing = json!({ "scrub_interval": "1s", "scrub_requests_per_second": 1000 });
+        let settings = json!({ "compactor": { "compaction": scrubbing } });
+        let server = Attempt::of(as_user(), dir.path(), settings);
         let client = client_of(&server);
         for tenant in ["shop", ".hidden"] {
             send(&client, tenant, 0..3);
