@@ -148,7 +148,7 @@ networkPolicy:
 # Components. files/values/components.yaml has the default number of pods of each. All take these keys:
 #
 #   replicas: 2
-#   # Memory budgets are derived from limits.memory. The disk cache takes half of ephemeral-storage.
+#   # Memory budgets are derived from limits.memory. The disk cache takes half of ephemeral-storage, spill files an eighth.
 #   resources: { requests: { cpu: "1" }, limits: { memory: 4Gi, ephemeral-storage: 10Gi } }
 #   # Pods that may be unavailable at the same time while nodes are drained.
 #   maxUnavailable: 1
