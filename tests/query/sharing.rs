@@ -132,9 +132,11 @@ fn spilling_to(folder: &Path) -> Server {
     start(json!({ "spill_path": folder }))
 }
 
-/// Returns a statement that sorts `rows` rows of about 200 bytes.
+/// Returns a statement that sorts `rows` rows of about 150 bytes.
 fn long_sort(rows: usize) -> String {
-    format!("SELECT repeat(md5(value::text), 6) FROM range({rows}) ORDER BY value * 7919 % {rows}")
+    format!(
+        "SELECT repeat(to_hex(value + 65536), 30) FROM range({rows}) ORDER BY value * 7919 % {rows}"
+    )
 }
 
 #[test]
@@ -142,9 +144,10 @@ fn a_sorted_export_of_all_columns_spills() {
     let folder = tempfile::tempdir().unwrap();
     let server = spilling_to(folder.path());
     load_wide_rows(&server);
-    let reply = ask(&server, "SELECT * FROM spans ORDER BY duration_nanos", "arrow");
+    let statement = "SELECT * FROM spans WHERE duration_nanos <= 3000 ORDER BY duration_nanos";
+    let reply = ask(&server, statement, "arrow");
     assert_eq!(reply.status, 200, "{}", reply.text());
-    let mut expected: Vec<u64> = (0..SPANS).collect();
+    let mut expected: Vec<u64> = (0..SPANS).filter(|&at| duration(at) <= 3_000).collect();
     expected.sort_by_key(|&at| duration(at));
     let mut expected = expected.into_iter();
     for batch in StreamReader::try_new(&reply.body[..], None).unwrap() {

@@ -64,9 +64,8 @@ pub(super) fn guarded(plan: Plan) -> Result<Plan> {
     match plan.name() {
         "ProjectionExec" => Copies::of_computed(&plan)?.guard(plan),
         "SortExec" => spills::guard(plan, Kind::Sort, waiting_rows::sort),
-        "SortExec(TopK)" | "SortPreservingMergeExec" | "PartitionedTopKExec" => {
-            Copies::of_node(&plan)?.guard(plan)
-        }
+        "SortPreservingMergeExec" => Copies::of_node(&plan)?.guard(spills::merge(plan)),
+        "SortExec(TopK)" | "PartitionedTopKExec" => Copies::of_node(&plan)?.guard(plan),
         "FilterExec" => waiting_rows::filter(Copies::of_computed(&plan)?.guard(plan)?),
         "RepartitionExec" => spills::guard(plan, Kind::Repartition, |plan| {
             waiting_rows::repartition(Copies::of_computed(&plan)?.guard(plan)?)

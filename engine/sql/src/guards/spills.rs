@@ -153,6 +153,18 @@ pub(super) fn guard(
     })
 }
 
+/// Gives the merge of sorted partitions smaller batches if its rows are wide. It keeps all rows of
+/// its next batch, and cannot spill.
+pub(super) fn merge(node: Plan) -> Plan {
+    around(node, |node, partition, context| {
+        let rows = sort_rows(node, 1, &context);
+        if rows >= context.session_config().batch_size() {
+            return node.execute(partition, context);
+        }
+        node.execute(partition, Arc::new(own_context(&context, rows)))
+    })
+}
+
 fn start(
     node: &Plan,
     kind: Kind,
