@@ -115,6 +115,27 @@ fn paused(server: &Server, statement: &str) -> reqwest::Response {
     response
 }
 
+#[test]
+fn the_largest_paused_download_gives_its_memory_to_smaller_queries() {
+    let server = start(json!({}));
+    let reserved = || server.client().metric("skein_engine_memory_reserved_bytes").unwrap() as u64;
+    // A join keeps its smaller side, of eight bytes per row, for as long as it runs.
+    let join = |rows: usize| {
+        let columns = "b.value - a.value AS difference_of_the_values";
+        paused(&server, &format!("SELECT {columns} FROM range({rows}) a, range(1000000000) b"))
+    };
+    let (mut largest, mut smaller, mut peak) = (join(850_000), Vec::new(), 0);
+    // On a slow machine, the largest may end before the limit is passed.
+    while peak <= MEMORY_BYTES && reserved() + MEMORY_BYTES / 8 > peak {
+        smaller.push(join(50_000));
+        peak = peak.max(reserved());
+    }
+    until("the largest to free its memory", PATIENCE, || reserved() < MEMORY_BYTES * 7 / 8);
+    while let Ok(piece) = wait(largest.chunk()) {
+        assert!(piece.is_some(), "the download must break off");
+    }
+}
+
 fn spilled_bytes(server: &Server) -> f64 {
     server.client().metric("skein_engine_spilled_bytes_total").unwrap()
 }

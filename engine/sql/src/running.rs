@@ -97,7 +97,7 @@ async fn hand_on(
             return;
         }
     };
-    if head.send(Ok((schema, cost))).is_err() {
+    if head.send(Ok((schema, cost.clone()))).is_err() {
         return;
     }
     let taker = &taker;
@@ -111,7 +111,10 @@ async fn hand_on(
     };
     let ended = tokio::select! {
         biased;
-        error = evicted => Err(error),
+        error = evicted => {
+            cost.drop_plan();
+            Err(error)
+        }
         ended = passing => ended,
     };
     // The memory of the statement is free by now, however long the reader takes.

@@ -23,13 +23,14 @@ use datafusion::{
         runtime_env::RuntimeEnv,
     },
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder},
-    physical_plan::{ExecutionPlan, execute_stream},
+    physical_plan::{ExecutionPlan, empty::EmptyExec, execute_stream},
 };
 use futures::{
     StreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use skein_base::{
     error::{Error, Result},
     memory::Reservation,
@@ -185,21 +186,30 @@ fn counts_in(plan: &LogicalPlan) -> Result<Vec<String>> {
 /// Gives access to the counters of a running statement.
 #[derive(Debug, Clone)]
 pub struct SqlCost {
-    plan: Arc<dyn ExecutionPlan>,
+    plan: Arc<Mutex<Arc<dyn ExecutionPlan>>>,
     sources: Arc<SourceSet>,
 }
 
 impl SqlCost {
+    fn plan(&self) -> Arc<dyn ExecutionPlan> {
+        self.plan.lock().clone()
+    }
+
+    /// Drops the plan with its counters, also for all clones. A join keeps its smaller side there.
+    pub(crate) fn drop_plan(&self) {
+        *self.plan.lock() = Arc::new(EmptyExec::new(Arc::new(Schema::empty())));
+    }
+
     /// Counts the store reads of a finished probe for the statement that shares its sources.
     pub(crate) fn count_as_planning(&self) {
-        let stats = stats_of_plan(&self.plan);
+        let stats = stats_of_plan(&self.plan());
         self.sources.metrics.store.add(stats.store_requests, stats.store_bytes);
     }
 
     /// Returns the counters so far.
     pub fn stats(&self) -> BoxFuture<'_, Result<ScanStats>> {
         Box::pin(async move {
-            let mut stats = self.sources.metrics.snapshot().plus(&stats_of_plan(&self.plan));
+            let mut stats = self.sources.metrics.snapshot().plus(&stats_of_plan(&self.plan()));
             set_block_totals(&mut stats, &self.sources.stored().await?);
             Ok(stats)
         })
@@ -211,7 +221,7 @@ impl SqlCost {
         Box::pin(async move {
             let indexed = self.sources.indexed().map_or(0, |part| part.row_groups());
             let row_groups = self.sources.unindexed_size().await?.1 + indexed;
-            Ok(row_groups * scans_of(&self.plan))
+            Ok(row_groups * scans_of(&self.plan()))
         })
     }
 }
@@ -615,7 +625,7 @@ impl SqlStatement {
             Ok(batch)
         };
         let batches = stream.map(counted).boxed();
-        Ok(SqlRows { schema, batches, cost: SqlCost { plan, sources } })
+        Ok(SqlRows { schema, batches, cost: SqlCost { plan: Arc::new(Mutex::new(plan)), sources } })
     }
 
     fn task_context(&self, runtime: Arc<RuntimeEnv>, deadline: ScanDeadline) -> TaskContext {
