@@ -292,7 +292,9 @@ impl Queue {
         let own = state.waiting.get(tenant).map_or(0, TenantQueue::len);
         if own >= self.waiting_max || state.waiting_count >= WAITING_MAX {
             self.metrics.discarded.with_label_values(&[label]).inc();
-            return Err(Error::exhausted("job queue full"));
+            return Err(Error::exhausted(
+                "job queue full (query_frontend.max_outstanding_per_tenant)",
+            ));
         }
         let (number, slot_signal) = state.wait(tenant, class);
         self.metrics.queue_length.with_label_values(&[label]).inc();
@@ -515,7 +517,10 @@ mod tests {
         let running = queue.admit("a").now_or_never().unwrap().unwrap();
         let second = waiting(&queue, "a");
         let refused = queue.admit("a").now_or_never().unwrap().unwrap_err();
-        assert_eq!((refused.kind(), refused.message()), (ErrorKind::Exhausted, "job queue full"));
+        assert_eq!(
+            (refused.kind(), refused.message()),
+            (ErrorKind::Exhausted, "job queue full (query_frontend.max_outstanding_per_tenant)")
+        );
         let other = waiting(&queue, "b");
 
         drop(running);

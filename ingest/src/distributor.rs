@@ -230,7 +230,8 @@ impl Distributor {
             return Ok(room);
         }
         let error = Error::exhausted(format!(
-            "too many bytes in flight (limit {limit}) while adding {bytes} bytes for user {tenant}"
+            "too many bytes in flight (limit {limit}) while adding {bytes} bytes for user {tenant} \
+             (a share of memory.limit_bytes)"
         ));
         // Without a retry delay, gRPC exporters drop the spans. That is meant for rate limits only.
         Err(match self.retry_after(tenant, &error) {
@@ -269,7 +270,7 @@ fn rate_limited(tenant: &TenantId, limits: &IngestionLimits, bytes: u64) -> Erro
     }
     Error::exhausted(format!(
         "RATE_LIMITED: ingestion rate limit {limits} exceeded while adding {bytes} bytes for user {tenant}. \
-         consider increasing the limit or reducing ingestion rate."
+         consider increasing the limit or reducing ingestion rate. (ingestion.rate_limit_bytes in the overrides)"
     ))
 }
 

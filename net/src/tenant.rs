@@ -68,7 +68,8 @@ impl Tenants {
         tenants.dedup();
         if tenants.len() > 1 && !many_allowed {
             return Err(Error::invalid(
-                "multiple org IDs present: multi-tenant queries are not enabled",
+                "multiple org IDs present: multi-tenant queries are not enabled \
+                 (query_frontend.multi_tenant_queries_enabled)",
             ));
         }
         Ok(Self(tenants))

@@ -346,7 +346,10 @@ fn a_query_ends_at_the_time_limit_and_a_full_queue_turns_away() {
     let running = stalled.ask(&format!("/api/traces/{}", otlp::hex(&TRACE)));
     until("the query to read", PATIENCE, || stalled.store.waiting() > 0);
     let refused = wait(client.search(TENANT, "{}", SECONDS, 3));
-    assert_eq!((refused.status, refused.text().as_str()), (429, "job queue full"));
+    assert_eq!(
+        (refused.status, refused.text().as_str()),
+        (429, "job queue full (query_frontend.max_outstanding_per_tenant)")
+    );
     drop(running);
 
     stalled.server.stop();

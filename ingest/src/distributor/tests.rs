@@ -128,7 +128,7 @@ async fn rate_limit_refuses_and_recovers_with_tempo_s_words() {
     assert_eq!(
         error.message(),
         "RATE_LIMITED: ingestion rate limit (local: 10 bytes/s, global: 0 bytes/s, burst: 20 bytes) exceeded while adding 5 bytes for user \
-             single-tenant. consider increasing the limit or reducing ingestion rate."
+             single-tenant. consider increasing the limit or reducing ingestion rate. (ingestion.rate_limit_bytes in the overrides)"
     );
     assert_eq!(fixture.metrics.discarded_spans("rate_limited", &TenantId::single()).get(), 7);
     assert_eq!(

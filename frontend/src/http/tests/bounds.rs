@@ -41,7 +41,10 @@ async fn a_full_queue_is_429_and_a_client_that_leaves_stops_the_query() {
     api.queries.started.notified().await;
     for path in [&format!("/api/traces/{KNOWN_ID}"), "/api/search"] {
         let answer = api.ask(path, &[("x-scope-orgid", "a")]).await;
-        assert_eq!((answer.status, answer.text()), (429, "job queue full"));
+        assert_eq!(
+            (answer.status, answer.text()),
+            (429, "job queue full (query_frontend.max_outstanding_per_tenant)")
+        );
     }
     assert!(api.metrics().contains(r#"tempo_query_frontend_discarded_requests_total{user="a"} 2"#));
 
@@ -140,7 +143,10 @@ async fn bounds_have_their_grpc_codes() {
     api.queries.started.notified().await;
     assert_eq!(
         refused(search("{}", 0, 0, 1060)).await,
-        (tonic::Code::ResourceExhausted, "job queue full".to_owned())
+        (
+            tonic::Code::ResourceExhausted,
+            "job queue full (query_frontend.max_outstanding_per_tenant)".to_owned()
+        )
     );
     assert!(api.metrics().contains("skein_frontend_queries_running 1\n"));
     assert!(api.metrics().contains("tempo_querier_inflight_search_requests 1\n"));
