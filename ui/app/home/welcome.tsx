@@ -11,7 +11,8 @@ export function reached(url: string, host: string): string {
 /** The exporter of a collector: gRPC with TLS, unless the URL has none. */
 export function exporter(url: string): string {
   const insecure = url.startsWith("https:") ? "" : "\n    tls: { insecure: true }";
-  return `exporters:\n  otlp:\n    endpoint: ${url.replace(/^https?:\/\//, "")}${insecure}`;
+  const batch = "\n    sending_queue: { batch: { min_size: 2048, max_size: 8192 } }";
+  return `exporters:\n  otlp:\n    endpoint: ${url.replace(/^https?:\/\//, "")}${insecure}${batch}`;
 }
 
 export function Welcome() {
