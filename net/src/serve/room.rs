@@ -19,15 +19,10 @@ pub(super) static PROCESS: LazyLock<Arc<Room>> = LazyLock::new(|| {
     Room::new(files / 4 * 3, "raise the hard limit of open files (ulimit -Hn)")
 });
 
-/// Connections leave at least this many files. An idle process has about 35 open.
-const OTHER_FILES_MIN: usize = 48;
-
 /// Waits while connections take seven eighths of the open files. Closing idle ones takes seconds,
 /// in which new ones would leave no files for the write-ahead log, the blocks and the store.
 pub(super) async fn until_files_are_free() {
-    let last_quarter = PROCESS.full_at / 3;
-    let more = (last_quarter / 2).min(last_quarter.saturating_sub(OTHER_FILES_MIN)).max(1);
-    while PROCESS.open.load(Relaxed) >= PROCESS.full_at.saturating_add(more) {
+    while PROCESS.open.load(Relaxed) >= (PROCESS.full_at / 6).saturating_add(PROCESS.full_at) {
         after(ACCEPT_PAUSE).await;
     }
 }
