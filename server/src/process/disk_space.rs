@@ -1,6 +1,6 @@
 //! Reports the free space on the disks of the WAL and of local blocks. A full one stops ingestion.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use prometheus::IntGaugeVec;
 use skein_base::{clock::Stopwatch, error::Result, metrics::Register};
@@ -18,7 +18,8 @@ pub(super) struct Disks {
     directories: Vec<(&'static str, PathBuf)>,
     available: IntGaugeVec,
     size: IntGaugeVec,
-    warned: Option<Stopwatch>,
+    /// The last warning about each directory.
+    warned: BTreeMap<&'static str, Stopwatch>,
 }
 
 impl Disks {
@@ -33,7 +34,7 @@ impl Disks {
             directories: wal.into_iter().chain(blocks).collect(),
             available: gauges("skein_disk_available_bytes", "Free space on a directory's disk")?,
             size: gauges("skein_disk_size_bytes", "Size of a directory's disk")?,
-            warned: None,
+            warned: BTreeMap::new(),
         })
     }
 
@@ -64,9 +65,9 @@ impl Disks {
             self.available.with_label_values(&[*name]).set(available_bytes as i64);
             self.size.with_label_values(&[*name]).set(size_bytes as i64);
             if available_bytes < size_bytes / FREE_PARTS
-                && self.warned.is_none_or(|it| it.elapsed() >= WARNING_INTERVAL)
+                && self.warned.get(name).is_none_or(|it| it.elapsed() >= WARNING_INTERVAL)
             {
-                self.warned = Some(Stopwatch::start());
+                self.warned.insert(*name, Stopwatch::start());
                 tracing::warn!(
                     ?path,
                     available_bytes,
