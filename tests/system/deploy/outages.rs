@@ -103,10 +103,13 @@ fn start_prometheus(dir: &Path) -> Result<Prometheus, String> {
     write(&dir.join("alerts.json"), &alerts);
     write(&dir.join("targets.json"), &json!([]));
     let discovery = json!({ "files": [dir.join("targets.json")], "refresh_interval": "1s" });
+    // All installations share the disk of this machine, which may really be nearly full.
+    let own_disk =
+        json!({ "source_labels": ["__name__"], "regex": "skein_disk_.*", "action": "drop" });
     Prometheus::start_with(&json!({
         "global": { "scrape_interval": "2s", "evaluation_interval": "2s" },
         "rule_files": [dir.join("alerts.json")],
-        "scrape_configs": [{ "job_name": "skein", "file_sd_configs": [discovery] }],
+        "scrape_configs": [{ "job_name": "skein", "file_sd_configs": [discovery], "metric_relabel_configs": [own_disk] }],
     }))
 }
 
