@@ -4,7 +4,7 @@
 //! [`rounds`] makes any number of spans from the files.
 
 pub(super) mod rounds;
-mod running;
+pub(super) mod running;
 
 use std::{
     fs,
@@ -105,20 +105,22 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode> {
         rounds::refuse_pipes(&arguments.files)?;
         let (endpoint, blocks) =
             (arguments.against_endpoint.as_deref(), arguments.against_blocks.as_deref());
-        let found = Running::find(arguments, url, endpoint, arguments.against_pid, blocks).await;
+        let found =
+            Running::find(url, endpoint, arguments.against_pid, blocks, arguments.tenants).await;
         against = Some(found.map_err(|error| error.context("--against"))?);
     }
     let input = Input::new(&arguments.files, &arguments.rounds)?;
     let mut report = match &arguments.url {
         Some(url) => {
             let endpoint = arguments.endpoint.as_deref();
-            let server = Running::find(arguments, url, endpoint, arguments.pid, None).await?;
-            server.measure(arguments, &input).await?
+            let server =
+                Running::find(url, endpoint, arguments.pid, None, arguments.tenants).await?;
+            server.measure(&input, arguments.connections, arguments.settle).await?
         }
         None => measure_own(arguments, &input).await?,
     };
     if let Some(against) = &against {
-        let figures = against.measure(arguments, &input).await;
+        let figures = against.measure(&input, arguments.connections, arguments.settle).await;
         report["against"] = figures.map_err(|error| error.context("--against"))?;
     }
     if arguments.json {
@@ -233,8 +235,8 @@ async fn measure_in(dir: &Path, arguments: &Arguments, input: &Input) -> Result<
         settings.push_str("multitenancy_enabled: true\n");
     }
     let server = Server::start(dir, &settings)?;
-    let api = Api::new(&server.http, first_tenant(arguments))?;
-    let senders = senders(arguments, &server.otlp_http)?;
+    let api = Api::new(&server.http, first_tenant(arguments.tenants))?;
+    let senders = senders(arguments.tenants, &server.otlp_http)?;
     let payloads = input.payloads()?;
     let cpu_before = child::cpu_micros(server.pid())?;
     let watch = Stopwatch::start();
@@ -283,14 +285,14 @@ impl Sent {
     }
 }
 
-fn first_tenant(arguments: &Arguments) -> Option<String> {
-    arguments.tenants.map(|_| "t0".to_owned())
+fn first_tenant(tenants: Option<u16>) -> Option<String> {
+    tenants.map(|_| "t0".to_owned())
 }
 
 /// Returns one sender per tenant.
-fn senders(arguments: &Arguments, endpoint: &str) -> Result<Vec<Sender>> {
+fn senders(tenants: Option<u16>, endpoint: &str) -> Result<Vec<Sender>> {
     let sender = Sender::new(endpoint, None, None::<String>, Compression::None)?;
-    Ok(match arguments.tenants {
+    Ok(match tenants {
         Some(count) => (0..count).map(|number| sender.for_tenant(format!("t{number}"))).collect(),
         None => vec![sender],
     })

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `corpus` | makes the spans that the other commands measure with |
 //! | `ingest`, `query` | the cost of a span and of a query, also beside another server |
+//! | `compare` | all costs beside another server, in bulk and in real time |
 //! | `latency`, `bucket` | `query --store-latency`, over the slow bucket of `skein-bucket` |
 //! | `scale` | how the cost of queries grows with the stored volume |
 //! | `sql`, `flight`, `put` | SQL beside DuckDB; Arrow out of the server and into it |
@@ -17,6 +18,7 @@
 mod blocks;
 mod bucket;
 mod cluster;
+mod compare;
 mod corpus;
 mod flight;
 mod ingest;
@@ -75,6 +77,8 @@ enum What {
     Ingest(Box<ingest::Arguments>),
     /// Benchmark a list of queries.
     Query(query::Arguments),
+    /// Compare Skein with another server, such as Tempo: in bulk, by query, and in real time.
+    Compare(compare::Arguments),
     /// Load a corpus many times, then run twelve queries on cold servers with simulated object
     /// store latency.
     Scale(scale::Arguments),
@@ -121,6 +125,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
         What::Corpus(corpus) => corpus::run(&corpus),
         What::Ingest(ingest) => skein_cli::block_on(ingest::run(&ingest)),
         What::Query(query) => skein_cli::block_on(query::run(query)),
+        What::Compare(compare) => skein_cli::block_on(compare::run(&compare)),
         What::Scale(scale) => skein_cli::block_on(scale::run(&scale)),
         What::Flight(flight) => skein_cli::block_on(flight::run(flight)),
         What::Sql(sql) => skein_cli::block_on(sql::run(sql)),

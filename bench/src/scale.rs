@@ -14,7 +14,7 @@
 mod ask;
 mod load;
 mod queries;
-mod stored;
+pub(super) mod stored;
 
 use std::{
     fs, io,

@@ -4,7 +4,7 @@
 //! and one user's traces are deleted. Unlike in `cluster`, the CPU time of idle processes counts,
 //! because the result is for capacity planning.
 
-mod tenants;
+pub(super) mod tenants;
 
 use std::{
     collections::BTreeMap,
@@ -161,7 +161,7 @@ fn configure(arguments: &Arguments, tenants: &Tenants, dir: &Path) -> Result<Str
 }
 
 /// Refreshes the dashboard for `duration`, at least once. Returns the number of queries.
-async fn refresh(api: &Api, duration: Duration) -> Result<usize> {
+pub(super) async fn refresh(api: &Api, duration: Duration) -> Result<usize> {
     let (watch, mut queries) = (Stopwatch::start(), 0);
     let mut due = REFRESH.min(duration);
     while due <= duration {

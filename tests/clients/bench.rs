@@ -263,6 +263,27 @@ mod system {
     }
 
     #[test]
+    fn one_command_compares_in_bulk_by_query_and_in_real_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("fleet.otlp").display().to_string();
+        let corpus = ["--spans", "1500", "--services", "5", "--seconds", "60", "--start", "now-5m"];
+        let truth = report(&[&["corpus", &file, "--json"], &corpus[..]].concat());
+        let other = Server::start(json!({ "multitenancy_enabled": false }));
+        let ((url, endpoint), pid) = (urls(&other), other.pid().to_string());
+        let blocks = other.blocks().display().to_string();
+        let against = ["--against", &url, "--against-endpoint", &endpoint, "--against-pid", &pid];
+        let options = ["--against-blocks", &blocks, "--settle", "300ms", "--real-time", "200ms"];
+        let told = report(&[&["compare", &file, "--json"], &against[..], &options[..]].concat());
+        assert_eq!(told["spans"], truth["spans"]);
+        let totals = ["cpu_micros_per_span", "real_time_cpu_micros_per_span", "bytes_per_span"];
+        let queries = told["query_cpu_millis"].as_array().unwrap();
+        assert!(queries.len() > 10, "{told}");
+        for pair in totals.iter().map(|key| &told[key]).chain(queries) {
+            assert!(["own", "against"].iter().all(|it| pair[it].as_f64() > Some(0.0)), "{pair}");
+        }
+    }
+
+    #[test]
     fn a_steady_run_has_tenants_and_concurrent_users() {
         let file = tests_dir().join("data/genai.otlp.zst");
         let options = ["--rounds", "1", "--tenants", "20", "--users", "3", "--json"];

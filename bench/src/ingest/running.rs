@@ -12,7 +12,7 @@ use skein_base::{
 };
 use skein_cli::{child, http::Api, otlp::Sender};
 
-use super::{Arguments, first_tenant, rounds::Input, send, senders};
+use super::{first_tenant, rounds::Input, send, senders};
 use crate::{
     IDLE_PERIOD, SETTLE_MAX,
     blocks::{Blocks, live_blocks},
@@ -21,9 +21,11 @@ use crate::{
 /// A server counts as idle while it uses less than this share of a core. Some servers poll a lot.
 const IDLE_SHARE: f64 = 0.1;
 
-pub(super) struct Running {
-    api: Api,
-    senders: Vec<Sender>,
+pub(crate) struct Running {
+    pub(crate) api: Api,
+    /// The address of its OTLP receiver.
+    pub(crate) endpoint: String,
+    pub(crate) senders: Vec<Sender>,
     pid: Option<u32>,
     /// The server's folder of blocks. It is only read.
     blocks: Option<PathBuf>,
@@ -39,12 +41,12 @@ struct Reading {
 
 impl Running {
     /// Checks that the server can be measured, so that a mistake does not show only after minutes.
-    pub(super) async fn find(
-        arguments: &Arguments,
+    pub(crate) async fn find(
         url: &str,
         endpoint: Option<&str>,
         pid: Option<u32>,
         blocks: Option<&Path>,
+        tenants: Option<u16>,
     ) -> Result<Self> {
         pid.map(child::cpu_micros).transpose()?;
         if let Some(blocks) = blocks {
@@ -58,7 +60,7 @@ impl Running {
                 )));
             }
         }
-        let api = Api::new(url, first_tenant(arguments))?;
+        let api = Api::new(url, first_tenant(tenants))?;
         api.get("/ready", &[], "*/*").await?;
         let endpoint = match endpoint {
             Some(endpoint) => endpoint.to_owned(),
@@ -66,18 +68,24 @@ impl Running {
         };
         Ok(Self {
             api,
-            senders: senders(arguments, &endpoint)?,
+            senders: senders(tenants, &endpoint)?,
+            endpoint,
             pid,
             blocks: blocks.map(Path::to_owned),
         })
     }
 
     /// Sends the spans and waits until the server has finished. Unknown figures are null.
-    pub(super) async fn measure(&self, arguments: &Arguments, input: &Input) -> Result<Value> {
+    pub(crate) async fn measure(
+        &self,
+        input: &Input,
+        connections: usize,
+        quiet: Duration,
+    ) -> Result<Value> {
         let payloads = input.payloads()?;
         let watch = Stopwatch::start();
         let before = self.read(watch)?;
-        let sent = send(&self.senders, payloads, arguments.connections, &mut 0).await?;
+        let sent = send(&self.senders, payloads, connections, &mut 0).await?;
         let send_seconds = watch.seconds();
         let mut after = self.read(watch)?;
         if self.pid.is_some() || self.blocks.is_some() {
@@ -87,7 +95,7 @@ impl Running {
             {
                 eprintln!("skein: {}", error.context("failed to flush the server"));
             }
-            after = self.settle(arguments.settle, watch).await?;
+            after = self.settle(quiet, watch).await?;
         }
         let cpu_micros =
             after.cpu_micros.zip(before.cpu_micros).map(|(after, before)| after - before);
@@ -104,6 +112,11 @@ impl Running {
             "send_seconds": send_seconds,
             "wall_seconds": after.seconds,
         }))
+    }
+
+    /// Waits until the server has been idle for `quiet`, and returns its CPU time before that wait.
+    pub(crate) async fn wait_until_idle(&self, quiet: Duration) -> Result<u64> {
+        Ok(self.settle(quiet, Stopwatch::start()).await?.cpu_micros.unwrap_or(0))
     }
 
     fn read(&self, watch: Stopwatch) -> Result<Reading> {

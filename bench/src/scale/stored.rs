@@ -20,21 +20,21 @@ const CACHE_BYTES: u64 = 64 << 20;
 
 /// The content of a folder.
 #[derive(Debug, Default)]
-pub(super) struct Stored {
+pub(crate) struct Stored {
     /// The spans that queries see.
-    pub(super) spans: u64,
+    pub(crate) spans: u64,
     /// The blocks that are no patches.
-    pub(super) blocks: u64,
-    pub(super) block_bytes: u64,
-    pub(super) patches: u64,
-    pub(super) patch_bytes: u64,
-    pub(super) segments: usize,
+    pub(crate) blocks: u64,
+    pub(crate) block_bytes: u64,
+    pub(crate) patches: u64,
+    pub(crate) patch_bytes: u64,
+    pub(crate) segments: usize,
     /// The manifest and its index segments. Index segments that were joined do not count: a server deletes them soon.
-    pub(super) catalog_bytes: u64,
+    pub(crate) catalog_bytes: u64,
 }
 
 /// Reads the catalog in `folder`. Errors: `Data` if it is missing or corrupt.
-pub(super) async fn measure(folder: &Path) -> Result<Stored> {
+pub(crate) async fn measure(folder: &Path) -> Result<Stored> {
     let (store, tenant) = (Arc::new(LocalFileSystem::new_with_prefix(folder)?), TenantId::single());
     let Some((manifest, _)) = Manifest::read(&*store, &tenant).await? else {
         return Err(Error::data(format!("no block in {} was indexed", folder.display())));
@@ -67,7 +67,7 @@ pub(super) async fn measure(folder: &Path) -> Result<Stored> {
 }
 
 /// Removes the blocks that others have replaced, as a server does after an hour.
-pub(super) fn remove_replaced(folder: &Path) -> Result<()> {
+pub(crate) fn remove_replaced(folder: &Path) -> Result<()> {
     for block in entries(&folder.join(TenantId::single().as_str())) {
         if block.join(COMPACTED_META_NAME).exists() && !block.join(META_NAME).exists() {
             fs::remove_dir_all(&block).map_err(|error| {

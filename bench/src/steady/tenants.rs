@@ -14,21 +14,21 @@ const CONNECTIONS: usize = 48;
 const CONNECTED_MAX: usize = 16;
 
 /// Tenants whose traffic follows Zipf's law: the n-th sends an n-th of the first one's requests.
-pub(super) struct Tenants {
+pub(crate) struct Tenants {
     /// For each tenant, its weight and that of all before it.
     cumulative: Vec<f64>,
 }
 
 /// The totals of the requests that were accepted.
 #[derive(Default)]
-pub(super) struct Sent {
-    pub(super) spans: u64,
-    pub(super) retries: u64,
-    pub(super) seconds: f64,
+pub(crate) struct Sent {
+    pub(crate) spans: u64,
+    pub(crate) retries: u64,
+    pub(crate) seconds: f64,
 }
 
 impl Tenants {
-    pub(super) fn new(count: u32) -> Self {
+    pub(crate) fn new(count: u32) -> Self {
         let add = |sum: &mut f64, rank: u32| {
             *sum += 1.0 / f64::from(rank);
             Some(*sum)
@@ -36,12 +36,12 @@ impl Tenants {
         Self { cumulative: (1..=count).scan(0.0, add).collect() }
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.cumulative.len()
     }
 
     /// Returns the id of a tenant. Numbers wrap around. A single tenant has none: multi-tenancy is off.
-    pub(super) fn id(&self, number: usize) -> Option<String> {
+    pub(crate) fn id(&self, number: usize) -> Option<String> {
         (self.count() > 1).then(|| format!("tenant-{}", number % self.count()))
     }
 
@@ -54,7 +54,7 @@ impl Tenants {
 
     /// Sends `payloads` to `address` at `rate` spans per second. Errors: that of the first request that
     /// fails or loses spans.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         address: &str,
         payloads: impl Iterator<Item = Result<Payload>>,
