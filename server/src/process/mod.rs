@@ -172,14 +172,23 @@ impl Addresses {
 /// Runs all roles until the process is stopped. In a cluster, `joined` is called with the address
 /// at which this process gossips, long before it is ready. `ready` is called when everything is
 /// served. Neither may block.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the one place where the server's runtimes are entered"
-)]
 pub fn run(
     loaded: Loaded,
     joined: impl FnOnce(SocketAddr),
     ready: impl FnOnce(Addresses, StopHandle),
+) -> Result<()> {
+    // With generic arguments, each caller would compile the whole startup again.
+    run_boxed(loaded, Box::new(joined), Box::new(ready))
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the one place where the server's runtimes are entered"
+)]
+fn run_boxed(
+    loaded: Loaded,
+    joined: Box<dyn FnOnce(SocketAddr) + '_>,
+    ready: Box<dyn FnOnce(Addresses, StopHandle) + '_>,
 ) -> Result<()> {
     if let Some(warning) = crate::version::UNOPTIMISED {
         tracing::warn!("{warning}");
