@@ -14,7 +14,7 @@ FORM = r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-(alpha|beta|rc)\.(0|[1-9]\d*)
 #: Each file with the text before its versions. The first one is the source.
 PLACES = {
     "Cargo.toml": r'^version = "',
-    "Cargo.lock": r'^name = "skein(?:-[a-z]+)?"\nversion = "',
+    "Cargo.lock": r'^name = "skein(?:-[a-z]+)*(?<!-fuzz)"\nversion = "',
     "deploy/helm/skein/Chart.yaml": r"^(?:version|appVersion): ",
     "notebooks/pyproject.toml": r'^version = "',
 }
