@@ -157,6 +157,7 @@ fn settings(arguments: &Arguments) -> Result<Loaded> {
     settings.compactor.compaction.block_retention = Duration::ZERO;
 
     settings.query_frontend.mcp_server.enabled = true;
+    settings.overrides.defaults.ingestion.log_events.enabled = true;
     settings.ruler.directory = write_rules(dir)?;
     // The shop's failures are of its last minute. With the usual offset the alert would come late.
     settings.ruler.query_offset = Duration::ZERO;

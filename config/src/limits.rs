@@ -90,6 +90,7 @@ impl LimitsSection {
     /// Returns the limits for writing. 0 becomes unlimited.
     pub fn ingestion_limits(&self) -> IngestionLimits {
         let (rate, burst) = (self.ingestion.rate_limit_bytes, self.ingestion.burst_size_bytes);
+        let logs = self.ingestion.log_events;
         let unlimited = |bytes| if bytes == 0 { u64::MAX } else { bytes };
         IngestionLimits {
             rate_limit_bytes: unlimited(rate),
@@ -102,6 +103,7 @@ impl LimitsSection {
             shared_rate_bytes: 0,
             retry_info_enabled: self.ingestion.retry_info_enabled,
             shard_size: u32::try_from(self.ingestion.tenant_shard_size).unwrap_or(u32::MAX),
+            log_severity_min: logs.enabled.then_some(logs.min_severity as i32),
         }
     }
 
@@ -165,6 +167,32 @@ pub struct IngestionSection {
     /// The number of ingesters that get the spans of the tenant. 0 means one per 5,000 spans a
     /// second. In Tempo, 0 means all.
     pub tenant_shard_size: u64,
+    /// Which log records become events of their spans.
+    pub log_events: LogEventsSection,
+}
+
+/// `overrides.defaults.ingestion.log_events`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LogEventsSection {
+    /// Whether the OTLP receivers accept logs.
+    pub enabled: bool,
+    /// The lowest severity of a record that is neither an exception nor a named event.
+    pub min_severity: Severity,
+}
+
+/// The severity of a log record, with its lowest number in OTLP.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)]
+pub enum Severity {
+    Trace = 1,
+    Debug = 5,
+    Info = 9,
+    #[default]
+    Warn = 13,
+    Error = 17,
+    Fatal = 21,
 }
 
 impl Default for IngestionSection {
@@ -175,6 +203,7 @@ impl Default for IngestionSection {
             rate_strategy: RateStrategy::Local,
             retry_info_enabled: true,
             tenant_shard_size: 0,
+            log_events: LogEventsSection::default(),
         }
     }
 }

@@ -104,7 +104,7 @@ const OTLP: Node = Section(&[(
             http_server!(
                 ("traces_url_path", Key(Text)),
                 ("metrics_url_path", Ignored),
-                ("logs_url_path", Ignored),
+                ("logs_url_path", Key(Text)),
             ),
         ),
     ]),
@@ -290,6 +290,9 @@ fn read_otlp(receiver: &ReceiverSection<'_>, otlp: &mut OtlpSettings, findings: 
         otlp.http_body_bytes_max = http.body_bytes_max(otlp.http_body_bytes_max);
         if let Some(path) = http.text("traces_url_path") {
             otlp.http_traces_path = format!("/{}", path.trim_start_matches('/'));
+        }
+        if let Some(path) = http.text("logs_url_path") {
+            otlp.http_logs_path = format!("/{}", path.trim_start_matches('/'));
         }
         otlp.http_cors = http.cors(findings);
     }

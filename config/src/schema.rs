@@ -228,6 +228,16 @@ pub const LIMITS: Node = Section(&[
             ("retry_info_enabled", Key(Bool)),
             ("rate_strategy", Key(OneOf(&["local", "global"]))),
             (
+                "log_events",
+                Section(&[
+                    ("enabled", Key(Bool)),
+                    (
+                        "min_severity",
+                        Key(OneOf(&["trace", "debug", "info", "warn", "error", "fatal"])),
+                    ),
+                ]),
+            ),
+            (
                 "max_traces_per_user max_global_traces_per_user",
                 Unneeded("not needed, as live traces are limited by size in bytes"),
             ),

@@ -286,7 +286,9 @@ pub fn typed(kind: Kind, value: &Value) -> Result<Value, String> {
             let items = items.iter().filter(|item| !item.is_null());
             items.map(|item| yaml::text(item).map(|text| Value::from(&*text))).collect()
         }),
-        Kind::OneOf(words) => text.filter(|text| words.contains(text)).map(Value::from),
+        Kind::OneOf(words) => text
+            .and_then(|text| words.iter().find(|word| word.eq_ignore_ascii_case(text)))
+            .map(|word| Value::from(*word)),
         Kind::Free => Some(yaml::plain(value.clone())),
     };
     typed.ok_or_else(|| match kind {

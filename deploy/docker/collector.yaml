@@ -17,4 +17,4 @@ exporters:
 service:
   pipelines:
     traces: { receivers: [otlp], processors: [batch], exporters: [otlp] }
-    logs: { receivers: [otlp], processors: [batch], exporters: [otlphttp/loki] }
+    logs: { receivers: [otlp], processors: [batch], exporters: [otlphttp/loki, otlp] }

@@ -24,6 +24,8 @@ metrics_generator:
     remote_write: [{ url: "http://prometheus:9090/api/v1/write", send_exemplars: true }]
 overrides:
   defaults:
+    # Logged exceptions and warnings become events of their spans.
+    ingestion: { log_events: { enabled: true } }
     metrics_generator: { processors: [service-graphs, span-metrics] }
 
 # Rule files are reloaded without a restart.

@@ -30,7 +30,7 @@ impl TraceSink for GeneratorSink {
         payload: Payload,
         metrics: SpanMetrics,
     ) -> Result<PushSummary> {
-        if !self.generator.is_active(tenant) {
+        if payload.is_logs() || !self.generator.is_active(tenant) {
             return self.ingester.push(tenant, payload, metrics).await;
         }
         if metrics == SpanMetrics::Skip {

@@ -182,6 +182,7 @@ impl Tenant {
                 })?
             }
             Payload::Table { .. } => reader.read_table(payload)?,
+            Payload::Logs { .. } => {}
         }
         let outside = columns.outside_window;
         self.metrics.spans_received.inc_by(columns.len() as u64 + outside);

@@ -51,6 +51,23 @@ impl Ingester {
         timeout(self.settings.room_wait, room).await.map_err(|_| no_room())
     }
 
+    /// Claims the memory for log records. They never wait, and are refused before spans would have to.
+    /// Errors: `Exhausted`.
+    pub(crate) fn room_for_logs(&self, live: &TenantLive, bytes: usize) -> Result<Claim> {
+        let all = &self.settings.memory.all;
+        if all.used() > all.limit() / 4 * 3 || !self.has_room(&live.size()) {
+            return Err(Error::exhausted(
+                "log records are refused while spans wait to be flushed; retry later",
+            ));
+        }
+        live.room_for_log_records(bytes as u64, self.clock.now_unix_nano()).ok_or_else(|| {
+            Error::exhausted(
+                "too many log records wait for their spans; retry later. Send fewer records of spans that \
+                 are sampled away, or give the ingester more memory (memory.limit_bytes)",
+            )
+        })
+    }
+
     /// Cuts the largest head blocks until those that receive spans are within their limit. Cost:
     /// nothing if they are, otherwise one look at each tenant.
     pub(crate) fn cut_largest(self: &Arc<Self>) {

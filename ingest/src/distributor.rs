@@ -14,6 +14,7 @@ use skein_base::{
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
+use skein_catalog::log_records::Dropped;
 use skein_spans::{
     payload::Payload,
     sink::{PushSummary, SpanMetrics, TraceSink},
@@ -22,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     budget::Budget,
+    foreign::logs::LoggedEvents,
     limits::{IngestionLimits, LimitsSource, RateLimiter},
     metrics::Metrics,
     receivers::refusals::RefusedRequests,
@@ -85,6 +87,8 @@ pub struct Distributor {
     sink: Arc<dyn TraceSink>,
     limits: Arc<dyn LimitsSource>,
     limiter: RateLimiter,
+    /// Log records have the same rate as spans, in buckets of their own.
+    log_limiter: RateLimiter,
     metrics: Arc<Metrics>,
     settings: DistributorSettings,
     arriving: Budget,
@@ -105,7 +109,8 @@ impl Distributor {
             Arc::new(Semaphore::new(settings.inflight_bytes_max.clamp(1, u32::MAX as usize)));
         let (limiter, arriving) =
             (RateLimiter::default(), Budget::new(settings.arriving_bytes_max));
-        Self { sink, limits, limiter, metrics, settings, arriving, room, clock }
+        let log_limiter = RateLimiter::default();
+        Self { sink, limits, limiter, log_limiter, metrics, settings, arriving, room, clock }
     }
 
     /// Returns the memory for requests that are not on their way to the sink yet.
@@ -195,23 +200,63 @@ impl Distributor {
             self.limiter.refund(tenant, bytes);
         })?;
 
-        // Use a task of its own, which goes on if the client leaves. If a push ended after logging
-        // its spans and before making them live, no query would see them until the next restart.
-        let pushing = tokio::spawn({
-            let (sink, tenant, metrics) = (self.sink.clone(), tenant.clone(), self.metrics.clone());
-            async move {
-                metrics.inflight_bytes.add(bytes as i64);
-                let pushed = sink.push(&tenant, payload, span_metrics).await;
-                metrics.inflight_bytes.sub(bytes as i64);
-                drop(room);
-                pushed
-            }
-        });
-        let summary = pushing
-            .await
-            .map_err(|error| Error::internal("pushing a request").with_source(error))??;
+        let summary = self.store(tenant, payload, span_metrics, room).await?;
         self.metrics.traces_per_batch.observe(summary.trace_runs as f64);
         Ok(summary)
+    }
+
+    /// Returns the lowest severity of the tenant's plain log records. None if it takes no logs.
+    pub fn log_severity_min(&self, tenant: &TenantId) -> Option<i32> {
+        self.limits.ingestion(tenant).log_severity_min
+    }
+
+    /// Stores log records, and returns when they are durable. They never wait for room, and take none that
+    /// spans may need. Errors: those of [`push`](Self::push).
+    pub async fn push_logs(&self, tenant: &TenantId, events: LoggedEvents) -> Result<()> {
+        let LoggedEvents { encoded, records, without_span, not_sampled, below_severity } = events;
+        if !encoded.is_empty() {
+            let (payload, limits) = (Payload::of_logs(&encoded), self.limits.ingestion(tenant));
+            drop(encoded);
+            let (bytes, half) = (payload.bytes() as u64, self.settings.inflight_bytes_max / 2);
+            let permits = bytes.clamp(1, (half / 2).clamp(1, u32::MAX as usize) as u64) as u32;
+            let room = self.room.clone().try_acquire_many_owned(permits).ok();
+            let room = room.filter(|_| self.room.available_permits() >= half).ok_or_else(|| {
+                Error::exhausted(
+                    "log records are refused while many bytes are in flight; retry later",
+                )
+            })?;
+            if !self.log_limiter.allow(tenant, &limits, bytes, (self.clock)()) {
+                return Err(rate_limited(tenant, &limits, bytes));
+            }
+            self.store(tenant, payload, SpanMetrics::Skip, room).await?;
+        }
+        self.metrics.log_records_received(tenant).inc_by(records);
+        let metrics = &self.metrics.log_records;
+        metrics.add_dropped(tenant, Dropped::NoSpanId, without_span);
+        metrics.add_dropped(tenant, Dropped::NotSampled, not_sampled);
+        metrics.add_dropped(tenant, Dropped::BelowSeverity, below_severity);
+        Ok(())
+    }
+
+    /// Passes a payload to the sink in a task of its own, which goes on if the client leaves. If a push ended
+    /// after logging its spans and before making them live, no query would see them until the next restart.
+    async fn store(
+        &self,
+        tenant: &TenantId,
+        payload: Payload,
+        span_metrics: SpanMetrics,
+        room: OwnedSemaphorePermit,
+    ) -> Result<PushSummary> {
+        let (sink, tenant, metrics) = (self.sink.clone(), tenant.clone(), self.metrics.clone());
+        let pushing = tokio::spawn(async move {
+            let bytes = payload.bytes() as i64;
+            metrics.inflight_bytes.add(bytes);
+            let pushed = sink.push(&tenant, payload, span_metrics).await;
+            metrics.inflight_bytes.sub(bytes);
+            drop(room);
+            pushed
+        });
+        pushing.await.map_err(|error| Error::internal("pushing a request").with_source(error))?
     }
 
     /// Waits until a further `bytes` may be on their way to the sink. Errors: `Exhausted` after

@@ -15,8 +15,12 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use parking_lot::Mutex;
 use skein_base::{error::Result, tenant::TenantId};
-use skein_catalog::erased::{ErasedTraces, ErasureCache};
+use skein_catalog::{
+    erased::{ErasedTraces, ErasureCache},
+    log_records::Dropped,
+};
 use skein_spans::{
+    logs::LogRecords,
     payload::Payload,
     sink::{PushSummary, SpanMetrics, TraceSink},
 };
@@ -121,6 +125,18 @@ impl FilteredSink {
             .each_trace(&mut |trace| is_listed |= erased.last_start_unix_nano(trace).is_some())?;
         if !is_listed {
             return Ok(Some(payload));
+        }
+        if let Payload::Logs { encoded, .. } = &payload {
+            // A record may repeat what a mask has removed, whatever its time.
+            let is_erased = |trace| erased.last_start_unix_nano(trace).is_some();
+            let mut records = LogRecords::default();
+            _ = records.add_encoded(encoded, 0, &|(trace, _)| is_erased(trace));
+            self.metrics.log_records.add_dropped(
+                tenant,
+                Dropped::TraceErased,
+                records.len() as u64,
+            );
+            return Ok(payload.filter(&|trace, _| !is_erased(trace))?.map(|it| it.payload));
         }
         let rest =
             payload.filter(&|trace, start| Some(start) > erased.last_start_unix_nano(trace))?;

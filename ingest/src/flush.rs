@@ -3,8 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use object_store::path::Path;
 use skein_base::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
 use skein_blocks::native::{
@@ -12,6 +14,7 @@ use skein_blocks::native::{
     writer::{BlockObjects, write_block},
 };
 use skein_catalog::{
+    log_records::{self, Dropped},
     meta::{BlockMeta, unpacked_bytes, write_meta},
     witness::Holding,
 };
@@ -82,15 +85,20 @@ impl Ingester {
             self.metrics.retried_flush();
         }
         let began = self.clock.now_unix_nano();
-        let objects = {
+        let (objects, record_objects) = {
             let _turn = self.encodings.acquire().await.map_err(ended)?;
             let _memory = self.settings.memory.encoding.wait_for(sealed.memory.bytes()).await;
-            let set = sealed.set.clone();
-            skein_base::determinism::spawn_blocking(move || block_objects(set))
+            let (set, records) = (sealed.set.clone(), sealed.log_records.clone());
+            let (tenant, id) = (tenant.clone(), sealed.block.id);
+            let encode = move || {
+                Result::Ok((block_objects(set)?, log_records::encode(&tenant, id, &records)?))
+            };
+            skein_base::determinism::spawn_blocking(encode)
                 .await
                 .map_err(|e| Error::internal("writing a block").with_source(e))??
         };
         let mut meta = put_block(&*self.store, tenant, sealed.block.id, objects).await?;
+        self.write_log_records(tenant, sealed, record_objects).await?;
         // The marker goes before `meta.json`. Otherwise a crash between the two would leave a block
         // that a replay counts and that no query finds.
         self.settings.marker_permission.mark(&*self.store, tenant, meta.id).await?;
@@ -119,10 +127,37 @@ impl Ingester {
         Ok(())
     }
 
+    /// Writes the records that wait for their spans. A bucket policy that denies this must not keep the
+    /// spans from being flushed.
+    async fn write_log_records(
+        &self,
+        tenant: &TenantId,
+        sealed: &SealedHeadBlock,
+        objects: Vec<(Path, Bytes)>,
+    ) -> Result<()> {
+        for (path, object) in objects {
+            match log_records::write(&*self.store, &path, object).await {
+                Err(error) if error.kind() == ErrorKind::StoreDenied => {
+                    let records = sealed.log_records.len() as u64;
+                    tracing::error!(%tenant, records, %error, "failed to store log records that wait for their spans; allow writes to @catalog/events/");
+                    self.ingest_metrics.log_records.add_dropped(
+                        tenant,
+                        Dropped::StoreDenied,
+                        records,
+                    );
+                    break;
+                }
+                written => written?,
+            }
+        }
+        Ok(())
+    }
+
     fn complete_meta(&self, meta: &mut BlockMeta, sealed: &SealedHeadBlock) {
         meta.created_unix_nano = self.clock.now_unix_nano();
         meta.replication_factor = 1;
         meta.replaces = sealed.block.replaces.to_vec();
+        meta.has_log_records = !sealed.log_records.is_empty();
         meta.wal = sealed.wal.clone();
         meta.unpacked_bytes = Some(unpacked_bytes(&sealed.set));
     }

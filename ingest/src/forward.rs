@@ -44,7 +44,10 @@ use tokio::{
 };
 
 use crate::{
-    ingester::valid_spans, limits::LimitsSource, log::objects::ObjectLogSettings, metrics::Metrics,
+    ingester::valid_spans,
+    limits::LimitsSource,
+    log::{objects::ObjectLogSettings, owner::FORMAT_WITH_LOG_RECORDS},
+    metrics::Metrics,
     shard_sizes::ShardSizes,
 };
 
@@ -155,7 +158,13 @@ impl Forward {
         if ring.members.is_empty() {
             return Err(Error::unavailable("no ingester is ready; retry in a few seconds"));
         }
-        let (size, wanted) = self.shard_size(tenant, spans);
+        let is_logs = payload.is_logs();
+        if is_logs && !self.all_know_log_records() {
+            return Err(Error::unavailable(
+                "log records are refused until all members of the cluster are upgraded; retry later",
+            ));
+        }
+        let (size, wanted) = self.shard_size(tenant, if is_logs { 0 } else { spans });
         let shard = Shard::new(&ring.ring, tenant.as_str(), size as usize);
         let stand_ins = self.stand_ins(&ring, &shard);
         let parts = payload.divide(ring.members.len(), &mut |trace| {
@@ -163,11 +172,31 @@ impl Forward {
         })?;
         let delivering = parts.into_iter().enumerate().filter_map(|(owner, part)| {
             let part = part_of(tenant, &part?.payload, without_metrics);
-            Some(self.deliver_part(&ring, &shard, owner, PushPart { shard_size: wanted, ..part }))
+            let (part, ring, shard) = (PushPart { shard_size: wanted, ..part }, &ring, &shard);
+            Some(async move {
+                // An ingester that refuses log records still takes spans, so it must not be avoided.
+                if is_logs {
+                    match self.send(&ring.members[owner].address, part.clone()).await {
+                        Err(error) if error.kind() == ErrorKind::Unavailable => {}
+                        outcome => return outcome,
+                    }
+                    let other = shard.stand_ins(owner).next().unwrap_or(owner);
+                    return self.send(&ring.members[other].address, part).await;
+                }
+                self.deliver_part(ring, shard, owner, part).await
+            })
         });
         let largest = try_join_all(delivering).await?.into_iter().max();
         self.largest.add(tenant, largest.unwrap_or(0));
         Ok(())
+    }
+
+    /// An earlier version would acknowledge log records without storing them, or index a block without them.
+    fn all_know_log_records(&self) -> bool {
+        [Role::Ingester, Role::BackendScheduler, Role::BackendWorker].into_iter().all(|role| {
+            let ring = (self.rings)(role);
+            ring.members.iter().all(|member| member.formats.contains(&FORMAT_WITH_LOG_RECORDS))
+        })
     }
 
     /// Counts `spans` for the tenant. Returns the size of its shard, and the size that this

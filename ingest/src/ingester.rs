@@ -122,7 +122,7 @@ pub struct Ingester {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: IngesterSettings,
     pub(crate) metrics: IngesterMetrics,
-    ingest_metrics: Arc<Metrics>,
+    pub(crate) ingest_metrics: Arc<Metrics>,
     pub(crate) segments: SegmentUse,
     pub(crate) flushes: Semaphore,
     /// Limits how many blocks are encoded at the same time. Encoding needs processors, while
@@ -185,7 +185,8 @@ impl Ingester {
             .entry(tenant.clone())
             .or_insert_with(|| {
                 let (memory, flushes) = (self.settings.memory.clone(), self.flushes_per_tenant());
-                Arc::new(TenantLive::new(tenant.clone(), self.log.clone(), memory, flushes))
+                let (log, metrics) = (self.log.clone(), self.ingest_metrics.log_records.clone());
+                Arc::new(TenantLive::new(tenant.clone(), log, memory, metrics, flushes))
             })
             .clone()
     }
@@ -257,10 +258,11 @@ impl Ingester {
                 u64::try_from(self.settings.max_block_duration.as_nanos()).unwrap_or(u64::MAX);
             let age_max = if self.has_lost_segments().await { 0 } else { age_max };
             for (tenant, live) in self.tenants() {
+                live.attach_log_records();
                 let size = live.size();
                 self.metrics.live(&tenant, &size);
                 let is_old = move |open: &OpenSize| {
-                    open.spans > 0 && now.saturating_sub(open.since_unix_nano) >= age_max
+                    !open.is_empty && now.saturating_sub(open.since_unix_nano) >= age_max
                 };
                 self.cut_if_due(&tenant, &live, &size, is_old);
             }
@@ -497,8 +499,11 @@ impl Ingester {
         let (payload, summary) = valid_spans(&self.ingest_metrics, &tenant, payload)?;
         let Some(payload) = payload else { return Ok(summary) };
         let live = self.tenant(&tenant);
-        let room = self.room_for(&live, payload.bytes(), summary.spans).await?;
-        let bytes = payload.bytes() as u64;
+        let (room, bytes) = if payload.is_logs() {
+            (self.room_for_logs(&live, payload.bytes())?, 0)
+        } else {
+            (self.room_for(&live, payload.bytes(), summary.spans).await?, payload.bytes() as u64)
+        };
         // An entry keeps its head block from being sealed until the spans are live. Otherwise the
         // block of the head block could lack spans of its log records.
         let entries = live.enter(payload)?;
@@ -566,6 +571,7 @@ fn refuse(
         }
         // This does not happen: tables were checked when they were made.
         Payload::Table { table, .. } => table.len() as u64,
+        Payload::Logs { .. } => 0,
     };
     ingest_metrics.discarded_spans(reason, tenant).inc_by(spans);
     Error::new(ErrorKind::Invalid, error.to_string())

@@ -30,6 +30,9 @@ pub struct IngestionLimits {
     pub retry_info_enabled: bool,
     /// The number of ingesters that get the spans of the tenant. 0 means that its rate decides.
     pub shard_size: u32,
+    /// The lowest severity number of the plain log records that become span events. None if the tenant
+    /// takes no logs.
+    pub log_severity_min: Option<i32>,
 }
 
 impl Default for IngestionLimits {
@@ -40,6 +43,7 @@ impl Default for IngestionLimits {
             shared_rate_bytes: 0,
             retry_info_enabled: true,
             shard_size: 0,
+            log_severity_min: None,
         }
     }
 }
@@ -144,6 +148,7 @@ mod tests {
         shared_rate_bytes: 0,
         retry_info_enabled: true,
         shard_size: 0,
+        log_severity_min: None,
     };
 
     /// Sends requests of one tenant, each given as milliseconds and bytes. Returns which of them

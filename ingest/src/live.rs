@@ -18,6 +18,8 @@
 //!
 //! Every log record names its head block by a number, see [`log`](crate::log).
 
+mod logs;
+
 use std::{
     collections::{HashSet, VecDeque},
     sync::{Arc, Weak},
@@ -29,11 +31,14 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::WalRange;
+use skein_catalog::{WalRange, log_records::LogRecordMetrics};
 use skein_source::live::{HeadBlockSize, LiveHeadBlock};
-use skein_spans::{BlockId, TraceId, builder::SpanBuilder, payload::Payload, set::SpanSet};
+use skein_spans::{
+    BlockId, TraceId, builder::SpanBuilder, logs::LogRecords, payload::Payload, set::SpanSet,
+};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore};
 
+use self::logs::LogAccount;
 use crate::{
     budget::Claim,
     live_memory::{LiveMemory, memory_bytes},
@@ -75,6 +80,9 @@ pub struct SealedHeadBlock {
     pub traces: usize,
     /// The size of its spans as they were sent.
     pub wire_bytes: u64,
+    /// The log records that have not met their spans.
+    pub log_records: Arc<LogRecords>,
+    logs: Option<LogAccount>,
 }
 
 /// A head block that may still receive spans.
@@ -103,8 +111,11 @@ struct HeadBlock {
     /// The spans of this head block that are being logged. They are noted only while the head block
     /// is open. When it begins to close, their traces become `expected`.
     arriving: Vec<Weak<Payload>>,
-    /// The traces of the spans that were being logged when the head block began to close.
+    /// The traces of the spans that were being logged when the head block began to close, and those of its
+    /// waiting log records.
     expected: HashSet<TraceId>,
+    /// None until the head block gets log records.
+    logs: Option<LogAccount>,
 }
 
 impl HeadBlock {
@@ -123,6 +134,7 @@ impl HeadBlock {
             pushes: Arc::default(),
             arriving: Vec::new(),
             expected: HashSet::new(),
+            logs: None,
         }
     }
 
@@ -137,38 +149,66 @@ impl HeadBlock {
         Ok(Entry { head_block: self.number, payload, _push })
     }
 
-    /// Adds the spans of a checked payload, and counts their memory.
-    fn append(&mut self, payload: &Payload, now_unix_nano: u64) -> Result<()> {
+    /// Returns true if nothing in the log belongs to this head block.
+    fn is_empty(&self) -> bool {
+        self.builder.is_empty() && self.logs.is_none()
+    }
+
+    /// Adds a checked payload, and counts its memory.
+    fn append(&mut self, live: &TenantLive, payload: &Payload, now_unix_nano: u64) -> Result<()> {
         let spans = self.builder.len();
-        if spans == 0 {
+        if self.is_empty() {
             self.since_unix_nano = now_unix_nano;
         }
-        payload.append_to(&mut self.builder)?;
-        // With few spans per tenant, or with a query after each push, the overhead is most of the
-        // memory.
-        let counted = std::mem::replace(&mut self.overhead_bytes, self.builder.overhead_bytes());
-        let bytes = memory_bytes(payload.bytes(), (self.builder.len() - spans) as u64)
-            + self.overhead_bytes.saturating_sub(counted) as u64;
-        self.memory.grow(bytes);
-        if let Some(growing) = &mut self.growing {
-            growing.grow(bytes);
+        payload.append_at(&mut self.builder, now_unix_nano)?;
+        if payload.is_logs() {
+            self.logs.get_or_insert_with(|| LogAccount::new(live));
+            self.count_memory(0);
+        } else {
+            self.count_memory(memory_bytes(payload.bytes(), (self.builder.len() - spans) as u64));
         }
         Ok(())
     }
 
+    /// Claims `bytes` for new spans, and the memory by which the builder has grown besides.
+    fn count_memory(&mut self, bytes: u64) {
+        // With few spans per tenant, or with a query after each push, the overhead is most of the
+        // memory.
+        let counted = std::mem::replace(&mut self.overhead_bytes, self.builder.overhead_bytes());
+        let bytes = bytes
+            + self.overhead_bytes.saturating_sub(counted) as u64
+            + self.logs.as_mut().map_or(0, |logs| logs.update(&mut self.builder));
+        self.memory.grow(bytes);
+        if let Some(growing) = &mut self.growing {
+            growing.grow(bytes);
+        }
+    }
+
+    /// Returns the spans so far, with the log records that have met them.
+    fn snapshot(&mut self) -> SpanSet {
+        let set = self.builder.snapshot();
+        if self.logs.is_some() {
+            self.count_memory(0);
+        }
+        set
+    }
+
     /// Moves all spans out of the head block, to be written as `block`.
     fn take_spans(&mut self, block: FutureBlock, wal: Vec<WalRange>) -> Arc<SealedHeadBlock> {
+        let set = self.snapshot();
         let mut builder = std::mem::take(&mut self.builder);
         self.overhead_bytes = 0;
         drop(self.growing.as_mut().map(Claim::take));
         Arc::new(SealedHeadBlock {
             number: self.number,
             block,
-            set: builder.snapshot(),
+            set,
             wal,
             memory: self.memory.take(),
             traces: builder.traces_len(),
             wire_bytes: builder.wire_bytes(),
+            log_records: Arc::new(std::mem::take(builder.waiting_records())),
+            logs: self.logs.take(),
         })
     }
 
@@ -185,6 +225,7 @@ impl HeadBlock {
     /// Notes the traces of the spans that are still being logged, when the head block begins to
     /// close. Errors: `Internal` if a request fails the check that it passed before.
     fn note_expected_traces(&mut self) -> Result<()> {
+        self.expected.extend(self.builder.waiting_records().keys().map(|(trace, _)| trace));
         for payload in std::mem::take(&mut self.arriving).iter().filter_map(Weak::upgrade) {
             payload.each_trace(&mut |trace| {
                 self.expected.insert(trace);
@@ -200,6 +241,7 @@ impl HeadBlock {
 
     fn size(&self) -> OpenSize {
         OpenSize {
+            is_empty: self.is_empty(),
             spans: self.builder.len(),
             traces: self.builder.traces_len(),
             wire_bytes: self.builder.wire_bytes(),
@@ -213,6 +255,8 @@ impl HeadBlock {
 #[derive(Debug, Clone, Copy, Default)]
 #[allow(missing_docs)]
 pub struct OpenSize {
+    /// True if it has neither spans nor log records.
+    pub is_empty: bool,
     pub spans: usize,
     pub traces: usize,
     pub wire_bytes: u64,
@@ -285,6 +329,7 @@ pub struct TenantLive {
     tenant: TenantId,
     log: Arc<dyn Log>,
     memory: LiveMemory,
+    log_metrics: LogRecordMetrics,
     state: Mutex<State>,
 }
 
@@ -296,12 +341,20 @@ struct State {
     closing: Option<HeadBlock>,
     closed: Vec<HeadBlock>,
     sealed: VecDeque<Arc<SealedHeadBlock>>,
+    /// The time of the last attempt to make room for log records.
+    evicted_unix_nano: u64,
 }
 
 impl TenantLive {
     /// Starts without spans. Pushes are logged in `log`. `flushes` blocks of the tenant may be
     /// written at the same time.
-    pub fn new(tenant: TenantId, log: Arc<dyn Log>, memory: LiveMemory, flushes: usize) -> Self {
+    pub fn new(
+        tenant: TenantId,
+        log: Arc<dyn Log>,
+        memory: LiveMemory,
+        log_metrics: LogRecordMetrics,
+        flushes: usize,
+    ) -> Self {
         let first = log.first_head_block();
         let state = State {
             next: first + 1,
@@ -309,6 +362,7 @@ impl TenantLive {
             closing: None,
             closed: Vec::new(),
             sealed: VecDeque::new(),
+            evicted_unix_nano: 0,
         };
         Self {
             cutting: tokio::sync::Mutex::default(),
@@ -316,6 +370,7 @@ impl TenantLive {
             tenant,
             log,
             memory,
+            log_metrics,
             state: Mutex::new(state),
         }
     }
@@ -355,7 +410,7 @@ impl TenantLive {
             .find(|head_block| head_block.number == entry.head_block)
             .ok_or_else(|| Error::internal("a head block was sealed during a push"))?;
         let traces = head_block.builder.traces_len();
-        head_block.append(&entry.payload, now_unix_nano)?;
+        head_block.append(self, &entry.payload, now_unix_nano)?;
         let new_traces = head_block.builder.traces_len() - traces;
         Ok((state.size(), new_traces))
     }
@@ -385,7 +440,8 @@ impl TenantLive {
         }
         let first = || record_range(self.log.id(), head_block, position);
         target.restored.get_or_insert_with(first).last = position.number();
-        target.append(payload, now_unix_nano)?;
+        target.append(self, payload, now_unix_nano)?;
+        target.limit_replayed_log_records();
         Ok(self.memory_of(target))
     }
 
@@ -405,7 +461,7 @@ impl TenantLive {
     /// head block must not have received a push yet. Returns the old and the new number of the spans.
     pub fn reopen_newest(&self) -> Option<(u64, u64)> {
         let mut state = self.state.lock();
-        if !state.open.builder.is_empty() {
+        if !state.open.is_empty() {
             return None;
         }
         // New records must not get the old number. A block may cover that number without this
@@ -432,7 +488,7 @@ impl TenantLive {
     /// pushes, or if an earlier head block is still closing.
     pub fn begin_closing(&self) -> Option<u64> {
         let mut state = self.state.lock();
-        let is_idle = state.open.builder.is_empty() && state.open.pushes.try_write().is_ok();
+        let is_idle = state.open.is_empty() && state.open.pushes.try_write().is_ok();
         if is_idle || state.closing.is_some() {
             return None;
         }
@@ -478,7 +534,7 @@ impl TenantLive {
     /// Returns the memory of each head block that has spans and is not sealed.
     pub fn head_blocks(&self) -> Vec<HeadBlockMemory> {
         let mut state = self.state.lock();
-        let filled = state.growing().filter(|head_block| !head_block.builder.is_empty());
+        let filled = state.growing().filter(|head_block| !head_block.is_empty());
         filled.map(|head_block| self.memory_of(head_block)).collect()
     }
 
@@ -503,13 +559,13 @@ impl TenantLive {
     }
 
     /// Waits for the last pushes of a closed head block and seals it. Returns None if the
-    /// head block has no spans. Such a head block is dropped.
+    /// head block is empty. Such a head block is dropped.
     pub async fn seal(&self, closed: Closed) -> Option<Arc<SealedHeadBlock>> {
         let _ended = closed.pushes.write().await;
         let mut state = self.state.lock();
         let at = state.closed.iter().position(|own| own.number == closed.number)?;
         let mut head_block = state.closed.remove(at);
-        if head_block.builder.is_empty() {
+        if head_block.is_empty() {
             return None;
         }
         let mut wal = log::covered(self.log.id(), head_block.number, head_block.old_segments);
@@ -537,6 +593,7 @@ impl TenantLive {
         let mut sizes: Vec<HeadBlockSize> = state
             .sealed
             .iter()
+            .filter(|head_block| !head_block.set.is_empty())
             .map(|head_block| HeadBlockSize {
                 block: head_block.block.id,
                 spans: head_block.set.len(),
@@ -563,10 +620,12 @@ impl TenantLive {
         let mut head_blocks: Vec<LiveHeadBlock> = state
             .sealed
             .iter()
+            .filter(|head_block| !head_block.set.is_empty())
             .map(|head_block| live(&head_block.block, head_block.set.clone()))
             .collect();
         for head_block in state.growing().filter(|head_block| !head_block.builder.is_empty()) {
-            head_blocks.push(live(&head_block.block, head_block.builder.snapshot()));
+            let set = head_block.snapshot();
+            head_blocks.push(live(&head_block.block, set));
         }
         head_blocks
     }

@@ -8,6 +8,8 @@
 //! | three quarters in all head blocks of one tenant | pushes of this tenant wait |
 //! | all | all pushes wait, and after a second the largest head blocks are cut; a replay writes early blocks |
 //!
+//! Log records that wait for their spans may take another tenth.
+//!
 //! [`bounds`](crate::bounds) and [`replay`](crate::replay) apply these rules.
 
 use prometheus::Registry;
@@ -36,6 +38,8 @@ pub struct LiveMemory {
     pub(crate) delayed: Budget,
     /// The head blocks that are being encoded. Encoding takes up to three times their memory.
     pub(crate) encoding: Budget,
+    /// The log records that wait for their spans.
+    pub(crate) log_records: Budget,
 }
 
 impl LiveMemory {
@@ -46,6 +50,7 @@ impl LiveMemory {
             growing: Budget::new(bytes_max / 2),
             delayed: Budget::new(bytes_max / 4),
             encoding: Budget::new(bytes_max / 4),
+            log_records: Budget::new(bytes_max / 10),
         }
     }
 

@@ -8,6 +8,7 @@ use skein_base::{
     metrics::{Register, TenantLabels, exponential_buckets},
     tenant::TenantId,
 };
+use skein_catalog::log_records::LogRecordMetrics;
 
 use crate::receivers::refusals::RefusedRequests;
 
@@ -33,6 +34,9 @@ pub struct Metrics {
     discarded_spans: IntCounterVec,
     accepted_spans: IntCounterVec,
     refused_spans: IntCounterVec,
+    log_records_received: IntCounterVec,
+    /// What has become of log records.
+    pub log_records: LogRecordMetrics,
     pub(crate) refused_requests: RefusedRequests,
     /// `tempo_distributor_traces_per_batch`.
     pub traces_per_batch: Histogram,
@@ -80,6 +84,12 @@ impl Metrics {
                 "Spans rejected by the receiver",
                 &["receiver", "transport"],
             )?,
+            log_records_received: registry.counters(
+                "skein_log_records_received_total",
+                "Log records that were acknowledged",
+                tenant,
+            )?,
+            log_records: LogRecordMetrics::new(registry, "ingestion")?,
             refused_requests: RefusedRequests::new(registry)?,
             traces_per_batch: registry.histogram(
                 "tempo_distributor_traces_per_batch",
@@ -110,6 +120,11 @@ impl Metrics {
     /// Returns `tempo_distributor_bytes_received_total` for `tenant`.
     pub fn bytes_received(&self, tenant: &TenantId) -> IntCounter {
         self.bytes_received.with_label_values(&[self.tenants.label(tenant.as_str())])
+    }
+
+    /// Returns `skein_log_records_received_total` for `tenant`.
+    pub fn log_records_received(&self, tenant: &TenantId) -> IntCounter {
+        self.log_records_received.with_label_values(&[self.tenants.label(tenant.as_str())])
     }
 
     /// Returns `tempo_discarded_spans_total` for `tenant` and `reason`. The reasons are those of

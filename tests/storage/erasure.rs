@@ -7,7 +7,7 @@
 //! | `files` | unpacks objects, logs and caches, and searches them |
 
 mod answers;
-mod files;
+pub mod files;
 mod leak;
 
 use std::sync::Arc;

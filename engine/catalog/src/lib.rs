@@ -18,6 +18,7 @@
 //! | [`accounting`] | compares the totals of lost segments with the stored blocks |
 //! | [`vacated`] | the blocks that long-running traces have left |
 //! | [`records`] | reads and writes small JSON objects |
+//! | [`log_records`] | log records that wait for their spans |
 //! | [`hidden`] | the traces that queries skip because of these requests |
 //! | [`erased`] | the spans that ingesters discard because of them |
 //! | [`conditional`] | writes these with a condition |
@@ -43,6 +44,7 @@ pub mod hidden;
 pub mod index;
 pub mod kept;
 mod listing;
+pub mod log_records;
 pub mod lookback;
 pub mod manifest;
 pub mod markers;

@@ -85,6 +85,9 @@ pub struct Manifest {
     /// tenant's overrides.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollup_attributes: Vec<String>,
+    /// True if [log records](crate::log_records) may wait for their spans. Earlier versions drop the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_log_records: bool,
 }
 
 /// The traces of a deletion that jobs have met so far.
@@ -470,6 +473,7 @@ impl Manifest {
             purges: Vec::new(),
             restore: None,
             rollup_attributes: Vec::new(),
+            has_log_records: false,
         }
     }
 

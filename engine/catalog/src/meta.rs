@@ -224,6 +224,8 @@ pub struct BlockMeta {
     /// None unless a downsampling job wrote the block, or its spans may have weights.
     #[serde(rename = "thinned")]
     pub downsampled: Option<Downsampled>,
+    /// True if [log records](crate::log_records) that had not met their spans were flushed with the block.
+    pub has_log_records: bool,
     /// The format of the data file if Grafana Tempo wrote the block, or None for our own format.
     /// Tempo's `meta.json` lacks the number of spans. So `total_spans` of a Tempo block is 0 in the
     /// catalog, and only the meta of the opened block has the number.
@@ -261,6 +263,7 @@ impl BlockMeta {
             parts: Vec::new(),
             part_of: None,
             downsampled: None,
+            has_log_records: false,
             tempo: None,
             no_compaction: false,
             revision: 0,
@@ -327,6 +330,8 @@ struct MetaJson {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "thinned")]
     downsampled: Option<Downsampled>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_log_records: bool,
 }
 
 impl From<BlockMeta> for MetaJson {
@@ -349,6 +354,7 @@ impl From<BlockMeta> for MetaJson {
             parts: meta.parts.iter().map(BlockId::to_string).collect(),
             part_of: meta.part_of.map(|list| list.to_string()),
             downsampled: meta.downsampled,
+            has_log_records: meta.has_log_records,
         }
     }
 }
@@ -374,6 +380,7 @@ impl TryFrom<MetaJson> for BlockMeta {
             parts: ids(&json.parts)?,
             part_of: json.part_of.as_deref().map(BlockId::parse).transpose()?,
             downsampled: json.downsampled,
+            has_log_records: json.has_log_records,
             ..json.tempo.to_meta()?
         };
         meta.validate()?;

@@ -10,7 +10,7 @@ use skein_base::{
     metrics::{Register, TenantLabels},
     tenant::TenantId,
 };
-use skein_catalog::BlockMeta;
+use skein_catalog::{BlockMeta, log_records::LogRecordMetrics};
 
 /// The work that is left for a tenant.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,6 +65,7 @@ pub struct CompactionMetrics {
     shown_tenants: TenantLabels,
     jobs: IntCounterVec,
     job_seconds: CounterVec,
+    pub(super) log_records: LogRecordMetrics,
     pub(super) scrubbed_bytes: IntCounter,
     pub(super) scrub_ended: IntGauge,
     pub(super) retention_seconds: Histogram,
@@ -86,6 +87,7 @@ impl CompactionMetrics {
             .map_err(|e| Error::internal("creating the job duration metric").with_source(e))?;
         Ok(Self {
             blocks: by_level("tempodb_compaction_blocks_total", "Blocks compacted")?,
+            log_records: LogRecordMetrics::new(registry, "compaction")?,
             traces_written: by_level(
                 "tempodb_compaction_objects_written_total",
                 "Traces written by compaction",

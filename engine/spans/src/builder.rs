@@ -19,6 +19,7 @@ use super::{
     TraceId,
     attributes::AttributeTable,
     columns::BytesColumn,
+    logs::{Attachments, SpanKey},
     otlp::wire::WireError,
     pool::{Pool, is_utf8, utf8},
     sample_rate::SampleRate,
@@ -62,6 +63,14 @@ pub struct SpanFields<'a> {
     pub wire_bytes: usize,
 }
 
+impl SpanFields<'_> {
+    /// Returns the trace and the id of the span.
+    #[inline]
+    pub fn key(&self) -> SpanKey {
+        (TraceId(self.trace_id), i64::from_be_bytes(self.span_id))
+    }
+}
+
 /// A bit of [`Rare::Oddities`]: see [`SpanFields::parent_is_zero`].
 pub const ODD_PARENT_IS_ZERO: i64 = 1;
 /// A bit of [`Rare::Oddities`]: see [`SpanFields::has_empty_status`].
@@ -75,6 +84,11 @@ pub(super) struct Traces {
 }
 
 impl Traces {
+    /// Returns the number of a trace that has spans.
+    pub(super) fn find(&self, id: TraceId) -> Option<u32> {
+        self.by_id.get(&id).copied()
+    }
+
     #[inline]
     pub(super) fn number(&mut self, id: TraceId) -> u32 {
         // Most spans belong to the trace of the span before them, so the hash table is seldom
@@ -103,13 +117,14 @@ pub struct SpanBuilder {
     resources: SharedTable,
     scopes: SharedTable,
     pub(super) traces: Traces,
-    frozen: Vec<Arc<SpanChunk>>,
+    pub(super) frozen: Vec<Arc<SpanChunk>>,
     /// The number of attribute columns in all frozen chunks.
     frozen_columns: usize,
     /// How many spans the caller has announced.
     announced: usize,
     /// See [`SpanBuilder::set_sample_rate`].
-    sample_rate: SampleRate,
+    pub(super) sample_rate: SampleRate,
+    pub(super) logs: Attachments,
     pub(super) spans: usize,
     pub(super) wire_bytes: u64,
     pub(super) head_bytes: usize,
@@ -131,6 +146,7 @@ impl Default for SpanBuilder {
             frozen_columns: 0,
             announced: 0,
             sample_rate: SampleRate::ALL,
+            logs: Attachments::default(),
             spans: 0,
             wire_bytes: 0,
             head_bytes: 0,
@@ -306,10 +322,15 @@ impl SpanBuilder {
         self.frozen.push(Arc::new(chunk));
     }
 
-    /// Freezes the newest chunk and returns all spans so far. The builder still accepts spans.
-    /// Cost: copies the string pools that have grown since the last call and shares everything
-    /// else.
+    /// Freezes the newest chunk and returns all spans so far, with their [log records](super::logs). The
+    /// builder still accepts spans. Cost: copies the string pools that have grown since the last call and
+    /// shares everything else.
     pub fn snapshot(&mut self) -> SpanSet {
+        let set = self.frozen_set();
+        if self.append_enriched_copies(&set) { self.frozen_set() } else { set }
+    }
+
+    fn frozen_set(&mut self) -> SpanSet {
         self.freeze();
         SpanSet {
             chunks: self.frozen.clone(),

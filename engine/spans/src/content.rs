@@ -6,24 +6,23 @@
 //!
 //! The essence leaves out what a span can lose on its way: blocks of Grafana Tempo have no flags
 //! and no schema URLs, and a client that reads a trace and sends it again may write its resource in
-//! another order. Of several copies, the one with the most [details](SpanContent::details) is kept.
+//! another order. It also leaves out [logged events](super::logs), which a resent span lacks. Of several copies, the one with the most details is kept.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use arrow::array::StringArray;
 
 use super::{
     attributes::AttributeChunk,
     columns::{AttributeColumn, BytesColumn},
+    event::{Attributes, Event},
     gather::any_value,
+    logs,
     otlp::wire::{Fields, KeyValue},
     sample_rate::SampleRate,
     set::{Rare, RareColumn, SpanChunk, SpanSet, entries_of},
     shared::split,
 };
-
-/// Pairs of key and `AnyValue` message, sorted by key.
-type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// All fields of a span except its trace, id and start. Different spans of equal id and start are
 /// ordered by these fields, from the first to the last.
@@ -38,20 +37,12 @@ pub struct SpanContent {
     resource: Vec<u8>,
     scope: Vec<u8>,
     attributes: Attributes,
-    events: Vec<EventContent>,
+    pub(crate) events: Vec<Event>,
     links: Vec<LinkContent>,
     trace_state: Option<Vec<u8>>,
     /// The rare fields before the sample rate, which is the last of them.
     rare: [Option<i64>; Rare::SampleRate as usize],
     sample_rate: SampleRate,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct EventContent {
-    time_unix_nano: u64,
-    name: String,
-    attributes: Attributes,
-    dropped_attributes: Option<i64>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +71,7 @@ pub struct Essence<'a> {
 impl SpanContent {
     /// Returns the fields by which copies are recognised.
     pub fn essence(&self) -> Essence<'_> {
-        let events = self.events.iter();
+        let events = self.events.iter().filter(|event| !event.is_logged());
         Essence {
             duration_nanos: self.duration_nanos,
             kind: self.kind,
@@ -98,15 +89,15 @@ impl SpanContent {
         }
     }
 
-    /// Returns the amount of detail that the essence leaves out: the number of rare fields, and the
+    /// Returns the amount of detail that the essence leaves out: the logged events, the number of rare fields, and the
     /// length of the resource, the scope, the links and the trace state. Compare it only between
     /// copies. The sample rate comes first: a span that was sent again after downsampling is there for
     /// certain, and must not count for other spans too.
-    pub fn details(&self) -> (SampleRate, usize, usize) {
+    pub(crate) fn details(&self) -> (SampleRate, logs::Rank, usize, usize) {
         let links = self.links.iter().map(|link| link.other.len()).sum::<usize>();
         let state = self.trace_state.as_ref().map_or(0, Vec::len);
         let bytes = self.resource.len() + self.scope.len() + links + state;
-        (self.sample_rate, self.rare.iter().flatten().count(), bytes)
+        (self.sample_rate, logs::rank(&self.events), self.rare.iter().flatten().count(), bytes)
     }
 }
 
@@ -137,24 +128,23 @@ impl SpanSet {
         }
     }
 
-    fn event_content(&self, chunk: &SpanChunk, at: usize) -> EventContent {
-        EventContent {
+    fn event_content(&self, chunk: &SpanChunk, at: usize) -> Event {
+        Event {
             time_unix_nano: chunk.events.time_unix_nano[at] as u64,
             name: self.event_names.value(chunk.events.name[at] as usize).to_owned(),
             attributes: attributes_at(&self.event_attributes, &chunk.events.attributes, at as u32),
-            dropped_attributes: rare_at(&chunk.events.dropped_attributes, at as u32),
+            dropped_attributes: rare_at(&chunk.events.dropped_attributes, at as u32).unwrap_or(0)
+                as u32,
         }
     }
 }
 
 fn link_content(chunk: &SpanChunk, at: usize) -> LinkContent {
     let links = &chunk.links;
-    let other: Range<usize> =
-        if at == 0 { 0 } else { links.other_ends[at - 1] as usize }..links.other_ends[at] as usize;
     LinkContent {
         trace_id: (links.trace_id_high[at] as u64, links.trace_id_low[at] as u64),
         span_id: links.span_id[at] as u64,
-        other: links.other[other].to_vec(),
+        other: links.other_of(at).to_vec(),
     }
 }
 
@@ -162,7 +152,7 @@ fn bytes_at(column: &BytesColumn, row: u32) -> Option<Vec<u8>> {
     column.rows.binary_search(&row).ok().map(|at| column.get(at).to_vec())
 }
 
-fn rare_at(column: &RareColumn, row: u32) -> Option<i64> {
+pub(crate) fn rare_at(column: &RareColumn, row: u32) -> Option<i64> {
     column.rows.binary_search(&row).ok().map(|at| column.values[at])
 }
 

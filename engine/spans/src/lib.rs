@@ -11,7 +11,8 @@
 //! | [`attributes`], [`columns`] | the attribute columns of a builder |
 //! | [`pool`], [`shared`] | the distinct strings of a builder; its shared resources and scopes |
 //! | [`set`] | immutable chunks of spans with common dictionaries |
-//! | [`content`] | compares spans, to find copies |
+//! | [`content`], [`event`] | compare spans and events, to find copies |
+//! | [`logs`] | log records as events of their spans |
 //! | [`tree`] | sorts spans into block order, links parents and children, drops copies |
 //! | [`schema`], [`gather`] | the columns of the span table; a set as record batches |
 //! | [`lists`], [`rest_by_key`], [`rest_filter`] | for blocks: columns of lists; rare attributes by key; which row groups have one |
@@ -30,10 +31,12 @@ pub mod attributes;
 pub mod builder;
 pub mod columns;
 pub mod content;
+pub mod event;
 pub mod gather;
 mod ids;
 pub mod large_values;
 pub mod lists;
+pub mod logs;
 pub mod otlp;
 pub mod payload;
 pub mod pool;

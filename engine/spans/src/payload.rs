@@ -1,8 +1,8 @@
-//! The spans of one push: either an OTLP request or a table of spans that a client sent as Arrow
-//! batches.
+//! The content of one push: an OTLP request, a table of spans that a client sent as Arrow batches, or
+//! [log records](crate::logs).
 //!
-//! Both kinds take the same way: they are written to the log, then appended to the live spans. In
-//! the log a table begins with a mark, so that a replay can tell the two kinds apart (see
+//! All kinds take the same way: they are written to the log, then appended to the live spans. In
+//! the log, tables and log records begin with a mark, so that a replay can tell the kinds apart (see
 //! "Payloads" in `ingest/src/wal/FORMAT.md`).
 
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use crate::{
     otlp::{
         decode::{DecodeError, RequestSummary, check, decode, without_rejected},
         divide::{Division, divide, starts},
+        wire::{Field, Fields, write_bytes_field},
     },
     sink::PushSummary,
 };
@@ -27,6 +28,10 @@ use crate::{
 /// The bytes with which a table begins in the log. An OTLP request never begins with a zero byte:
 /// in protobuf this would be a field with number 0, which is not allowed.
 const TABLE_MARK: [u8; 8] = *b"\0SPANS\0\x01";
+
+/// Log records are the only field of a protobuf message, with this number. An OTLP request has no such
+/// field, so earlier versions replay them as a request without spans.
+const LOG_RECORDS_FIELD: u32 = 4_999;
 
 /// The spans of a payload that belong together, such as those for one ingester.
 #[derive(Debug, Clone)]
@@ -69,6 +74,13 @@ pub enum Payload {
         /// The bytes for the log.
         record: Bytes,
     },
+    /// Log records. The methods that count, divide or filter spans see one span for the records of each span.
+    Logs {
+        /// The [encoded](crate::logs::LogRecords::encode) records, a part of `record`.
+        encoded: Bytes,
+        /// The bytes for the log.
+        record: Bytes,
+    },
 }
 
 impl Payload {
@@ -79,6 +91,19 @@ impl Payload {
         Ok(Self::Table { table: Arc::new(table), record })
     }
 
+    /// Makes the payload of [encoded](crate::logs::LogRecords::encode) log records.
+    pub fn of_logs(encoded: &[u8]) -> Self {
+        let mut record = Vec::with_capacity(encoded.len() + 16);
+        write_bytes_field(&mut record, LOG_RECORDS_FIELD, encoded);
+        let record = Bytes::from(record);
+        Self::Logs { encoded: record.slice(record.len() - encoded.len()..), record }
+    }
+
+    /// Returns true for log records.
+    pub fn is_logs(&self) -> bool {
+        matches!(self, Self::Logs { .. })
+    }
+
     /// Reads a payload from a log record. Errors: `Data` if a table cannot be read. OTLP requests
     /// are not checked here.
     pub fn of_record(record: Bytes) -> Result<Self> {
@@ -87,7 +112,15 @@ impl Payload {
                 let table = Arc::new(ArrowSpans::read_record(record.slice(TABLE_MARK.len()..))?);
                 Ok(Self::Table { table, record })
             }
-            None => Ok(Self::Otlp(record)),
+            None => {
+                let mut fields = Fields::new(&record);
+                Ok(match (fields.next_field(), fields.next_field()) {
+                    (Ok(Some((LOG_RECORDS_FIELD, Field::Bytes(encoded)))), Ok(None)) => {
+                        Self::Logs { encoded: record.slice_ref(encoded), record: record.clone() }
+                    }
+                    _ => Self::Otlp(record.clone()),
+                })
+            }
         }
     }
 
@@ -95,7 +128,7 @@ impl Payload {
     pub fn record(&self) -> &Bytes {
         match self {
             Self::Otlp(request) | Self::Checked { request, .. } => request,
-            Self::Table { record, .. } => record,
+            Self::Table { record, .. } | Self::Logs { record, .. } => record,
         }
     }
 
@@ -112,6 +145,7 @@ impl Payload {
             }
             Self::Checked { facts, .. } => facts.start_unix_nano_min,
             Self::Table { table, .. } => table.start_unix_nano_min(),
+            Self::Logs { .. } => u64::MAX,
         }
     }
 
@@ -145,6 +179,11 @@ impl Payload {
                 trace_runs: table.trace_runs(),
                 ..PushSummary::default()
             },
+            Self::Logs { encoded, .. } => {
+                let RequestSummary { spans, trace_runs, rejected, .. } = check(encoded)?;
+                rejected.first.map_or(Ok(()), Err)?;
+                PushSummary { spans, trace_runs, rejected }
+            }
         })
     }
 
@@ -185,11 +224,12 @@ impl Payload {
     }
 
     /// Returns the spans for whose trace and start time `keep` returns true, or None if there are none.
-    /// Errors: see [`divide`](Self::divide).
+    /// Log records have the start 0. Errors: see [`divide`](Self::divide).
     pub fn filter(self, keep: &dyn Fn(TraceId, u64) -> bool) -> Result<Option<PayloadPart>> {
         let starts = match &self {
             Self::Otlp(request) | Self::Checked { request, .. } => starts(request)?,
             Self::Table { table, .. } => table.starts_unix_nano().collect(),
+            Self::Logs { .. } => Vec::new(),
         };
         let mut starts = starts.into_iter();
         let part_of = |trace| usize::from(keep(trace, starts.next().unwrap_or_default()));
@@ -233,6 +273,11 @@ impl Payload {
                 let payload_of = |_, (part, _)| Self::of_table(part, &buffers);
                 parts_of(division, parts, Self::Table { table, record }, payload_of)
             }
+            Self::Logs { encoded, record } => {
+                let division = divide(&encoded, true, parts, part_of_span)?;
+                let payload_of = |_, (part, _): (Vec<u8>, _)| Ok(Self::of_logs(&part));
+                parts_of(division, parts, Self::Logs { encoded, record }, payload_of)
+            }
         }
     }
 
@@ -251,16 +296,20 @@ impl Payload {
     /// Appends the spans of a checked payload to `builder`. Errors: `Internal` if a request fails
     /// the check that it passed before.
     pub fn append_to(&self, builder: &mut SpanBuilder) -> Result<()> {
-        match self {
-            Self::Otlp(request) | Self::Checked { request, .. } => decode(request, builder)
-                .map_err(|error| {
-                    Error::internal("decoding a validated request").with_source(error)
-                }),
+        self.append_at(builder, 0)
+    }
+
+    /// Works like [`append_to`](Self::append_to). Log records wait from `now_unix_nano` on.
+    pub fn append_at(&self, builder: &mut SpanBuilder, now_unix_nano: u64) -> Result<()> {
+        let appended = match self {
+            Self::Otlp(request) | Self::Checked { request, .. } => decode(request, builder),
             Self::Table { table, .. } => {
                 builder.append_table(table, self.bytes());
                 Ok(())
             }
-        }
+            Self::Logs { encoded, .. } => builder.add_log_records(encoded, now_unix_nano),
+        };
+        appended.map_err(|error| Error::internal("decoding a validated request").with_source(error))
     }
 }
 
@@ -356,6 +405,19 @@ mod tests {
                 Ok(Payload::Otlp(_))
             ));
         }
+    }
+
+    #[test]
+    fn log_records_come_back_from_their_record_and_are_no_spans_to_an_earlier_version() {
+        let mut encoded = Vec::new();
+        crate::logs::write_span_records(&mut encoded, (TraceId([1; 16]), 2), &[Vec::new()]);
+        let record = Payload::of_logs(&encoded).record().clone();
+        assert_eq!(check(&record).unwrap().spans, 0);
+        let again = Payload::of_record(record.clone()).unwrap();
+        assert!(matches!(&again, Payload::Logs { encoded: own, .. } if *own == encoded));
+        // A client may send the same field beside its spans.
+        let request = Bytes::from([&record[..], &encoded].concat());
+        assert!(!Payload::of_record(request).unwrap().is_logs());
     }
 
     #[test]

@@ -347,6 +347,12 @@ impl EventChunk {
 }
 
 impl LinkChunk {
+    /// Returns the other fields of link number `at`.
+    pub(super) fn other_of(&self, at: usize) -> &[u8] {
+        let start = if at == 0 { 0 } else { self.other_ends[at - 1] as usize };
+        &self.other[start..self.other_ends[at] as usize]
+    }
+
     fn only_spans(&self, wanted: &[u32]) -> Self {
         let mut out = Self::default();
         for (span, at) in entries_in(&self.spans, wanted) {
@@ -354,8 +360,7 @@ impl LinkChunk {
             out.trace_id_high.push(self.trace_id_high[at]);
             out.trace_id_low.push(self.trace_id_low[at]);
             out.span_id.push(self.span_id[at]);
-            let start = if at == 0 { 0 } else { self.other_ends[at - 1] as usize };
-            out.other.extend_from_slice(&self.other[start..self.other_ends[at] as usize]);
+            out.other.extend_from_slice(self.other_of(at));
             out.other_ends.push(out.other.len() as u32);
         }
         out

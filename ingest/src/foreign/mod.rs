@@ -4,6 +4,7 @@
 //! | module | reads |
 //! |---|---|
 //! | [`jaeger`] | Thrift, protobuf and JSON of Jaeger |
+//! | [`logs`] | OTLP log records, which become span events |
 //! | [`opencensus`] | protobuf and JSON of OpenCensus |
 //! | [`zipkin`] | JSON, protobuf and Thrift of Zipkin, v1 and v2 |
 //! | [`tempo_json`] | OTLP JSON that is not quite a request: answers of Tempo, downloads of Grafana, names of older OTLP versions |
@@ -24,6 +25,7 @@
 pub mod attributes;
 pub mod jaeger;
 pub mod left_out;
+pub mod logs;
 pub mod opencensus;
 pub mod request;
 pub mod spelling;

@@ -30,7 +30,8 @@ fn open(dir: &std::path::Path) -> TenantLive {
     let metrics = WalMetrics::new(&prometheus::Registry::new()).unwrap();
     let (wal, _) = Wal::open(WalSettings::new(dir), metrics).unwrap();
     let log = Arc::new(DiskLog::new(wal, "log".to_owned()));
-    TenantLive::new(TenantId::single(), log, LiveMemory::new(1 << 30), 1)
+    let metrics = LogRecordMetrics::new(&prometheus::Registry::new(), "ingestion").unwrap();
+    TenantLive::new(TenantId::single(), log, LiveMemory::new(1 << 30), metrics, 1)
 }
 
 #[tokio::test]

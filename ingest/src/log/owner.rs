@@ -27,6 +27,8 @@ use super::Segment;
 pub const CLUSTER_FOLDER: &str = "@cluster";
 /// The version of the records and segments that this version writes.
 pub const FORMAT: u32 = 1;
+/// A process announces this beside [`FORMAT`] if it knows what to do with log records.
+pub const FORMAT_WITH_LOG_RECORDS: u32 = 2;
 /// How many records are read at the same time.
 const READS_AT_ONCE: usize = 32;
 

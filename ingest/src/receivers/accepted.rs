@@ -1,5 +1,5 @@
 //! The answer to an accepted request: OTLP's `ExportTraceServiceResponse`. It says how many spans
-//! were rejected, and why.
+//! were rejected, and why. Without rejected spans, it is also the answer to logs.
 
 use bytes::Bytes;
 use prost::Message;

@@ -165,15 +165,24 @@ impl Compressed {
         self,
         work: impl FnOnce(Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        if self.bytes.len() < BLOCKING_BYTES_MIN {
-            return work(self);
-        }
-        let turn = DECODING.acquire().await;
-        let (decoded, _turn) = tokio::task::spawn_blocking(move || (work(self), turn))
-            .await
-            .map_err(|error| Error::internal("decoding a request body").with_source(error))?;
-        decoded
+        decode(self.bytes.len(), move || work(self)).await
     }
+}
+
+/// Runs `work` on a request of this size, on another thread if it is large. Errors: those of `work`;
+/// `Internal` if it panics.
+pub(super) async fn decode<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    if bytes < BLOCKING_BYTES_MIN {
+        return work();
+    }
+    let turn = DECODING.acquire().await;
+    let (decoded, _turn) = tokio::task::spawn_blocking(move || (work(), turn))
+        .await
+        .map_err(|error| Error::internal("decoding a request body").with_source(error))?;
+    decoded
 }
 
 /// Returns the error for a body that did not arrive whole. The request itself may be valid.

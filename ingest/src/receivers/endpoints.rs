@@ -16,7 +16,11 @@ const REASON_BYTES_MAX: usize = 500;
 /// application from sending it.
 const OTHER_SIGNALS: [(&str, &str); 3] = [
     ("metrics", "OTEL_METRICS_EXPORTER=none stops an application from sending metrics"),
-    ("logs", "OTEL_LOGS_EXPORTER=none stops an application from sending logs"),
+    (
+        "logs",
+        "OTEL_LOGS_EXPORTER=none stops an application from sending logs. To store OTLP log records as \
+         events of their spans, set the override ingestion.log_events.enabled",
+    ),
     ("profiles", "disable the profiles exporter"),
 ];
 
@@ -29,6 +33,8 @@ pub struct Endpoints {
     pub http_port: Option<u16>,
     /// The path for traces on the HTTP port.
     pub http_path: String,
+    /// The path for logs on the HTTP port.
+    pub http_logs_path: String,
     /// `https` if the HTTP port speaks TLS, otherwise `http`.
     pub http_scheme: &'static str,
 }
@@ -128,6 +134,7 @@ mod tests {
             grpc_port: Some(4317),
             http_port: Some(4318),
             http_path: "/v1/traces".into(),
+            http_logs_path: "/v1/logs".into(),
             http_scheme: "http",
         };
         let variable = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=http://HOST:4318/v1/traces";
@@ -155,6 +162,7 @@ mod tests {
             grpc_port: None,
             http_port: None,
             http_path: "/v1/traces".into(),
+            http_logs_path: "/v1/logs".into(),
             http_scheme: "http",
         };
         assert!(

@@ -61,8 +61,7 @@ const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
 /// Errors: `Invalid`, with line and column. Cost: builds the whole request as structs. This is
 /// meant for small clients and tests, not for much traffic.
 pub fn to_protobuf(body: &[u8]) -> Result<Bytes> {
-    // Files written by Windows programs, posted as they are, begin with a byte-order mark.
-    let body = fractions_as_text(body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body));
+    let body = prepared(body);
     let Json(mut request): Json<ExportTraceServiceRequest> = serde_json::from_slice(&body)
         .map_err(|error| Error::invalid("malformed OTLP JSON").with_source(error))?;
     // In any other request, `trace` is an unknown field and may hold anything.
@@ -72,6 +71,12 @@ pub fn to_protobuf(body: &[u8]) -> Result<Bytes> {
         request = trace;
     }
     Ok(request.encode_to_vec().into())
+}
+
+/// Returns a body as the JSON library must get it.
+fn prepared(body: &[u8]) -> Cow<'_, [u8]> {
+    // Files written by Windows programs, posted as they are, begin with a byte-order mark.
+    fractions_as_text(body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body))
 }
 
 thread_local! {
@@ -190,6 +195,8 @@ macro_rules! message {
         }
     };
 }
+
+pub mod logs;
 
 message!(ExportTraceServiceRequest { "resourceSpans" "resource_spans" "batches" => resource_spans: List<ResourceSpans> });
 message!(SavedTrace { "trace" => trace: Maybe<ExportTraceServiceRequest> });

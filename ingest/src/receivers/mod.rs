@@ -5,8 +5,8 @@
 //! |---|---|
 //! | [`all`] | starts and stops the receivers of all protocols together |
 //! | [`otlp`] | both listeners of OTLP |
-//! | [`otlp_grpc`] | `TraceService/Export` |
-//! | [`otlp_http`] | `POST /v1/traces` |
+//! | [`otlp_grpc`] | `TraceService/Export` and `LogsService/Export` |
+//! | [`otlp_http`] | `POST /v1/traces` and `POST /v1/logs` |
 //! | [`jaeger`] | Jaeger over gRPC, HTTP and UDP |
 //! | [`opencensus`] | OpenCensus over gRPC and HTTP |
 //! | [`otel_arrow`] | OTel-Arrow, on the gRPC port of OTLP |
@@ -77,7 +77,10 @@ use self::{
 };
 use crate::{
     distributor::{Distributor, Source},
-    foreign::request::{MappedRequest, Unread},
+    foreign::{
+        logs,
+        request::{MappedRequest, Unread},
+    },
 };
 
 /// The header, or gRPC metadata key, with which a client asks not to make metrics of its spans. Its
@@ -156,6 +159,26 @@ impl Receiver {
                 Err(Refusal { retry_after: self.distributor.retry_after(&tenant, &error), error })
             }
         }
+    }
+
+    /// Returns false if the tenant of a request takes no log records. A request without a valid tenant is
+    /// refused later, for that reason.
+    fn takes_logs(&self, headers: &HeaderMap) -> bool {
+        let tenant = tenant::select(self.multitenancy_enabled, headers).ok();
+        tenant.is_none_or(|tenant| self.distributor.log_severity_min(&tenant).is_some())
+    }
+
+    /// Passes the records of an uncompressed protobuf `ExportLogsServiceRequest` to the distributor.
+    async fn receive_logs(&self, headers: &HeaderMap, request: Bytes) -> Result<(), Refusal> {
+        let tenant = tenant::select(self.multitenancy_enabled, headers)?;
+        let disabled = || Error::invalid("ingestion.log_events.enabled is not set for this tenant");
+        let severity_min = self.distributor.log_severity_min(&tenant).ok_or_else(disabled)?;
+        let events = body::decode(request.len(), move || logs::convert(&request, severity_min));
+        let pushed = self.distributor.push_logs(&tenant, events.await?).await;
+        pushed.map_err(|error| Refusal {
+            retry_after: self.distributor.retry_after(&tenant, &error),
+            error,
+        })
     }
 
     /// Passes on a request of another protocol after its conversion to OTLP. Errors: those of the

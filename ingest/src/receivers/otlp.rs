@@ -42,6 +42,8 @@ pub struct OtlpSettings {
     pub http_body_bytes_max: usize,
     /// Path of the HTTP listener that takes traces.
     pub http_traces_path: String,
+    /// Path of the HTTP listener that takes logs.
+    pub http_logs_path: String,
     /// Which web pages may send traces to the HTTP listener.
     pub http_cors: Cors,
     /// Whether `X-Scope-OrgID` names the tenant.
@@ -68,6 +70,7 @@ impl Default for OtlpSettings {
             grpc_message_bytes_max: REQUEST_BYTES_DEFAULT as usize,
             http_body_bytes_max: REQUEST_BYTES_DEFAULT as usize,
             http_traces_path: "/v1/traces".into(),
+            http_logs_path: "/v1/logs".into(),
             http_cors: Cors::default(),
             multitenancy_enabled: false,
             access: None,
@@ -129,6 +132,7 @@ impl OtlpServer {
             grpc_port: self.grpc_address().map(|address| address.port()),
             http_port: self.http_address().map(|address| address.port()),
             http_path: self.settings.http_traces_path.clone(),
+            http_logs_path: self.settings.http_logs_path.clone(),
             http_scheme: if self.settings.http_tls.is_some() { "https" } else { "http" },
         });
         let Self { grpc, http, cors, receiver, settings } = self;

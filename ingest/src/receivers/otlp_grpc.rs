@@ -1,10 +1,11 @@
-//! OTLP over gRPC: `opentelemetry.proto.collector.trace.v1.TraceService/Export`. Requests are
+//! OTLP over gRPC: `opentelemetry.proto.collector.trace.v1.TraceService/Export`, and `LogsService/Export`. Requests are
 //! passed on as the bytes that arrived, and are not decoded here. The same port serves
 //! [`otel_arrow`](super::otel_arrow).
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use skein_spans::otlp::decode::Rejected;
 use tokio::sync::watch;
 use tonic::{Status, body::Body, codegen::http};
 
@@ -19,6 +20,8 @@ use crate::distributor::Source;
 
 /// The path of the method `Export`.
 const EXPORT_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+/// The path of the same method for logs.
+const LOGS_PATH: &str = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
 
 const SOURCE: Source = Source { receiver: "otlp/otlp_receiver", transport: "grpc" };
 
@@ -55,6 +58,14 @@ impl Answer for OtlpGrpc {
                 let export = move |head: http::request::Parts, message| async move {
                     let received = receiver.receive(SOURCE, &head, message).await;
                     received.map(|rejected| accepted::protobuf(&rejected))
+                };
+                return grpc::unary(receiver, request, message_bytes_max, export).await;
+            }
+            if request.uri().path() == LOGS_PATH && receiver.takes_logs(request.headers()) {
+                let receiver = &*receiver;
+                let export = move |head: http::request::Parts, message| async move {
+                    let received = receiver.receive_logs(&head.headers, message).await;
+                    received.map(|()| accepted::protobuf(&Rejected::default()))
                 };
                 return grpc::unary(receiver, request, message_bytes_max, export).await;
             }

@@ -1,4 +1,4 @@
-//! OTLP over HTTP: `POST /v1/traces` with protobuf or JSON, over HTTP/1.1 and HTTP/2. Status codes
+//! OTLP over HTTP: `POST /v1/traces` and `POST /v1/logs` with protobuf or JSON, over HTTP/1.1 and HTTP/2. Status codes
 //! and messages are those of Tempo's receiver, which is the OpenTelemetry collector's. So a body
 //! that is too large gets 400, although 413 would fit better.
 
@@ -80,9 +80,16 @@ impl MediaType {
     }
 }
 
+/// What a request contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Signal {
+    Traces,
+    Logs,
+}
+
 async fn answer(State(otlp): State<Arc<OtlpHttp>>, request: Request) -> Response {
-    let refused = match check(&otlp.endpoints, &request) {
-        Ok(media_type) => return export(&otlp, media_type, request).await,
+    let refused = match check(&otlp, &request) {
+        Ok((signal, media_type)) => return export(&otlp, signal, media_type, request).await,
         Err(refused) => *refused,
     };
     otlp.receiver.count_unsupported(&request);
@@ -90,24 +97,30 @@ async fn answer(State(otlp): State<Arc<OtlpHttp>>, request: Request) -> Response
     refused
 }
 
-/// Checks everything except the body, and returns the type of the body. Errors: the answer to a
-/// request that cannot contain traces.
-fn check(endpoints: &Endpoints, request: &Request) -> Result<MediaType, Box<Response>> {
-    let path = request.uri().path();
-    if !is_same_path(path, &endpoints.http_path) {
+/// Checks everything except the body, and returns what the body contains. Errors: the answer to a
+/// request that cannot contain traces or logs.
+fn check(otlp: &OtlpHttp, request: &Request) -> Result<(Signal, MediaType), Box<Response>> {
+    let (path, endpoints) = (request.uri().path(), &otlp.endpoints);
+    let signal = if is_same_path(path, &endpoints.http_path) {
+        Signal::Traces
+    } else if is_same_path(path, &endpoints.http_logs_path)
+        && otlp.receiver.takes_logs(request.headers())
+    {
+        Signal::Logs
+    } else {
         return Err(Box::new(if skein_net::is_grpc(request.headers()) {
             tonic::Status::unimplemented(endpoints.answer_to_grpc_on_http_port()).into_http()
         } else {
             text(StatusCode::NOT_FOUND, &endpoints.answer_on_other_path(path))
         }));
-    }
+    };
     if request.method() != Method::POST {
         let mut refused =
             text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed, supported: [POST]");
         refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
         return Err(Box::new(refused));
     }
-    MediaType::of(request.headers()).ok_or_else(|| {
+    MediaType::of(request.headers()).map(|media_type| (signal, media_type)).ok_or_else(|| {
         Box::new(text(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "unsupported media type, supported: [application/json, application/x-protobuf]",
@@ -122,9 +135,14 @@ fn is_same_path(path: &str, other: &str) -> bool {
     names(path).eq(names(other))
 }
 
-/// Stores the spans of a request that passed [`check`], and writes the answer.
-async fn export(otlp: &OtlpHttp, media_type: MediaType, request: Request) -> Response {
-    let receiving = receive(otlp, media_type, request);
+/// Stores the content of a request that passed [`check`], and writes the answer.
+async fn export(
+    otlp: &OtlpHttp,
+    signal: Signal,
+    media_type: MediaType,
+    request: Request,
+) -> Response {
+    let receiving = receive(otlp, signal, media_type, request);
     match otlp.receiver.refused().counting(Protocol::Http, receiving).await {
         Ok(rejected) => {
             let body = match media_type {
@@ -139,32 +157,39 @@ async fn export(otlp: &OtlpHttp, media_type: MediaType, request: Request) -> Res
 
 async fn receive(
     otlp: &OtlpHttp,
+    signal: Signal,
     media_type: MediaType,
     request: Request,
 ) -> Result<Rejected, Refusal> {
     let (parts, body) = request.into_parts();
-    let message =
-        message(&otlp.receiver, media_type, &parts.headers, body, otlp.body_bytes_max).await?;
-    otlp.receiver.receive(SOURCE, &parts, message).await
+    let message = message(otlp, signal, media_type, &parts.headers, body).await?;
+    match signal {
+        Signal::Traces => otlp.receiver.receive(SOURCE, &parts, message).await,
+        Signal::Logs => {
+            otlp.receiver.receive_logs(&parts.headers, message).await.map(|()| Rejected::default())
+        }
+    }
 }
 
 /// Reads a body and returns its request as protobuf.
 async fn message(
-    receiver: &Receiver,
+    otlp: &OtlpHttp,
+    signal: Signal,
     media_type: MediaType,
     headers: &HeaderMap,
     body: Body,
-    body_bytes_max: usize,
 ) -> Result<Bytes> {
-    let body = Compressed::read(receiver, headers, body, body_bytes_max).await?;
+    let body_bytes_max = otlp.body_bytes_max;
+    let body = Compressed::read(&otlp.receiver, headers, body, body_bytes_max).await?;
     if body.is_plain() && media_type == MediaType::Protobuf {
         return Ok(body.into_bytes());
     }
     body.work(move |body| {
         let body = body.inflate(body_bytes_max)?;
-        match media_type {
-            MediaType::Protobuf => Ok(body),
-            MediaType::Json => json::to_protobuf(&body),
+        match (media_type, signal) {
+            (MediaType::Protobuf, _) => Ok(body),
+            (MediaType::Json, Signal::Traces) => json::to_protobuf(&body),
+            (MediaType::Json, Signal::Logs) => json::logs::to_protobuf(&body),
         }
     })
     .await

@@ -21,7 +21,7 @@ use skein_catalog::{manifest::Tables, poll::Poller};
 use skein_compact::cluster::IngesterLogs;
 use skein_config::cluster::{ClusterSection, LOGS_AGE_MAX, Memberlist, Roles};
 use skein_flight::cluster::{PROTOCOL, SQL_REVISION};
-use skein_ingest::log::owner::{self, FORMAT, Holder};
+use skein_ingest::log::owner::{self, FORMAT, FORMAT_WITH_LOG_RECORDS, Holder};
 use skein_ring::{
     instance::{InstanceState, Role},
     member::{Member, Own},
@@ -105,7 +105,7 @@ pub async fn join(
         address: holder.address.clone(),
         version: crate::version::full(),
         sql_revision: SQL_REVISION,
-        formats: vec![FORMAT],
+        formats: vec![FORMAT, FORMAT_WITH_LOG_RECORDS],
         protocol: PROTOCOL,
         rollup_tables: ROLLUP_REVISION,
         proof: admission.own_proof(),

@@ -55,7 +55,7 @@ pub(crate) use self::remnant::write_remnant;
 use self::{deletions::Deletions, reading::BlockReads};
 pub use self::{
     deletions::{blocks_with_traces, next_cleaning},
-    outcome::{Applied, Outcome},
+    outcome::{Applied, LoggedObject, Outcome},
 };
 use crate::{
     BlockMerger, CompactionMetrics, CompactionSettings,

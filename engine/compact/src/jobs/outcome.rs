@@ -76,6 +76,18 @@ pub(super) struct Indexed {
     pub(super) purged_segments: Vec<BlockId>,
     /// See [`Purge::examined`].
     pub(super) purged_serials: Ranges,
+    /// The objects with waiting log records that the job has seen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) log_records: Vec<LoggedObject>,
+}
+
+/// An object with [log records](skein_catalog::log_records), as an indexing job has seen it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedObject {
+    /// The last part of its path.
+    pub name: String,
+    /// The number of its records whose spans the job has found.
+    pub matched: u64,
 }
 
 /// The effect of a downsampling job on the segment of its inputs.
@@ -227,6 +239,14 @@ impl Outcome {
         }
     }
 
+    /// Returns the objects with waiting log records that an indexing job has seen.
+    pub fn log_records(&self) -> &[LoggedObject] {
+        match &self.change {
+            Change::Indexed(indexed) => &indexed.log_records,
+            Change::MergedSegments(_) => &[],
+        }
+    }
+
     /// Returns the inputs that are corrupt, each with the reason. They stay as they are.
     pub fn unreadable(&self) -> &[(BlockId, String)] {
         match &self.change {
@@ -265,6 +285,7 @@ impl Indexed {
         }
         let patches = Ranges::of(self.patches.iter().map(|&(serial, _)| serial));
         manifest.unpublished = manifest.unpublished.with(&patches);
+        manifest.has_log_records |= !self.log_records.is_empty();
         manifest.split.clone_from(&self.split);
         manifest.vacated.clone_from(&self.vacated);
         let indexed: HashSet<BlockId> = self.blocks.iter().copied().collect();

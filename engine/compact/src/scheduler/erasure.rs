@@ -29,6 +29,7 @@ use skein_catalog::{
     deletions::{self, Action, Deletion, Receipt, State},
     index::delete_old_indexes,
     kept,
+    log_records::{self, Dropped},
     lookback::holders_of_hashes,
     meta::{read_compacted_meta, read_meta},
     ranges::Ranges,
@@ -451,7 +452,10 @@ impl Erasure {
                 if !commit(pass, self).await? {
                     return Ok(Some(Phase::Starting));
                 }
-                // Only now, so that a cancelled request leaves the traces kept.
+                // Only now, so that a cancelled request leaves the records waiting and the traces kept.
+                let records =
+                    log_records::erase(pass.store, pass.id, &self.deletion.traces).await?;
+                pass.parts.metrics.log_records.add_dropped(pass.id, Dropped::TraceErased, records);
                 if self.deletion.action == Action::Delete {
                     kept::remove_all(pass.store, pass.id, &self.deletion.traces).await?;
                 }

@@ -77,6 +77,7 @@ impl Expired {
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
     pub(super) kept: KeptTraces,
+    pub(super) log_records: super::log_records::WaitingRecords,
     /// The indexed blocks that the last call of [`expire`](Self::expire) has found.
     expired: HashSet<BlockId>,
     /// The arrival of the newest indexed block that has expired.

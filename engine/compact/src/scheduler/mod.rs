@@ -27,6 +27,7 @@
 //! | `withheld` | replaces the blocks that reappear with erased traces |
 //! | `expiry` | drops blocks because of their age or of `max_bytes`, and marks blocks |
 //! | `kept_traces` | reads the list of single kept traces, and finds their blocks |
+//! | `log_records` | deletes the log records whose spans have not arrived |
 //! | `removals` | deletes markers, blocks and segments |
 //! | `review` | finds unusual removals before their files are deleted |
 //! | `deletions`, `erasure` | the open requests to delete or mask traces; the steps of one |
@@ -58,6 +59,7 @@ mod estimate;
 mod expiry;
 mod grace_period;
 mod kept_traces;
+mod log_records;
 mod losses;
 mod manifests;
 mod metas;

@@ -138,6 +138,7 @@ impl Outcomes<'_> {
             }
         }
         self.deletions.note(&job.work, &outcome);
+        self.expiry.log_records.note(&outcome);
         let damage = outcome.unreadable().first();
         let damage =
             damage.map(|(block, reason)| format!("block {block} cannot be read: {reason}"));

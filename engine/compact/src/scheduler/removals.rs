@@ -183,6 +183,7 @@ impl Removals<'_> {
         let is_used = unmarked.any(|block| block.tempo.is_none())
             || has_own_unfinished(&view.blocklist, &pass.settings)
             || known.restore.is_some()
+            || known.has_log_records
             || !pass.unknown(markers).is_empty()
             // The manifest counts the spans that a deletion has met.
             || !self.deletions.is_empty()

@@ -185,7 +185,8 @@ impl Tenant {
         if self.waits(pass, Step::Deleting) {
             return result;
         }
-        let Self { catalog, deletions, grace, review, .. } = &mut *self;
+        let Self { catalog, deletions, grace, review, expiry, .. } = &mut *self;
+        let expired = expiry.log_records.expire(pass, &mut catalog.manifests).await;
         let deleting = match markers {
             Some(markers) => {
                 Removals { catalog, deletions, grace, review }.delete(pass, markers).await
@@ -193,7 +194,7 @@ impl Tenant {
             // No removal is so urgent that it could not wait for the next cycle.
             None => Ok(()),
         };
-        result.and(self.note(pass, Step::Deleting, deleting))
+        result.and(self.note(pass, Step::Deleting, expired.and(deleting)))
     }
 
     async fn repair_new_blocks(&mut self, pass: &Pass<'_>, markers: &Markers) -> Result<()> {

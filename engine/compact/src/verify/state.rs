@@ -2,7 +2,7 @@
 
 use object_store::{ObjectStoreExt, path::Path};
 use skein_base::{error::Result, tenant::TenantId};
-use skein_catalog::{deletions, kept, manifest::Manifest, tombstones};
+use skein_catalog::{deletions, kept, log_records, manifest::Manifest, tombstones};
 use skein_spans::BlockId;
 use skein_store::{checksum, corruption};
 
@@ -49,6 +49,12 @@ impl Verifier {
             && let Ok(owner) = TenantId::parse(owner)
         {
             return self.verify_replica(&owner, path, id).await.map(Some);
+        }
+        if let ["@catalog", log_records::FOLDER, _, name] = parts
+            && name.split('.').next().is_some_and(|block| BlockId::parse(block).is_ok())
+        {
+            let object = store.get(path).await?.bytes().await?;
+            return log_records::verify(path, &object).map(|_| Some(Integrity::Verified));
         }
         let is_json = match parts {
             ["@catalog", "replicas", _, "manifest.json"] | [OVERRIDES, _, _] => true,

@@ -205,6 +205,11 @@ pub trait Visitor {
     fn event(&mut self, message: &[u8]) -> Result<(), WireError>;
     /// Receives a link of the span as a message.
     fn link(&mut self, message: &[u8]) -> Result<(), WireError>;
+    /// Receives the whole message of the span, just before [`Visitor::span`].
+    #[inline]
+    fn message(&mut self, _message: &[u8], _fields: &mut SpanFields<'_>) -> Result<(), WireError> {
+        Ok(())
+    }
     /// Receives the other fields of the span and ends it.
     fn span(&mut self, fields: &SpanFields<'_>);
     /// Receives the error of a span whose ids have a wrong length. Called instead of
@@ -333,6 +338,7 @@ fn walk_span<V: Visitor>(message: &[u8], visitor: &mut V) -> Result<(), DecodeEr
     }
     span.repeats_trace_id = trace_ids > 1;
     span.has_empty_status = has_status && span.status_code == 0 && span.status_message.is_empty();
+    visitor.message(message, &mut span)?;
     visitor.span(&span);
     Ok(())
 }
@@ -498,6 +504,11 @@ impl Visitor for Decoder<'_> {
         }
         self.builder.finish_event(time, name, dropped);
         Ok(())
+    }
+
+    #[inline]
+    fn message(&mut self, message: &[u8], fields: &mut SpanFields<'_>) -> Result<(), WireError> {
+        self.builder.attach_to_open_span(message, fields)
     }
 
     fn link(&mut self, message: &[u8]) -> Result<(), WireError> {

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | 1 | `intake` | reads and opens as many new blocks as fit the memory |
 //! | 2 | `split` | finds the traces that lie in several blocks, from indexes alone |
+//! | | `logged` | adds the traces for which log records wait |
 //! | 3 | `purge`, `downsampling` | choose the blocks that are replaced, and their traces that stay |
 //! | 4 | `small` | chooses the blocks that are merged |
 //! | 5 | `patches` | copies the traces of steps 2 to 4 to patches; their old rows become hidden |
@@ -22,6 +23,7 @@ mod entries;
 mod holders;
 mod intake;
 mod large;
+mod logged;
 mod patches;
 mod purge;
 mod small;
@@ -49,6 +51,7 @@ use skein_spans::BlockId;
 use self::{
     downsampling::Downsampling,
     holders::{Holder, Holders, Piece},
+    logged::Logged,
     patches::{Counting, Patches},
     split::{Found, Search},
     survey::{Correction, Member},
@@ -202,6 +205,7 @@ impl IndexJob<'_> {
     ) -> Result<Ending> {
         let mut holders = Holders::of_new(new);
         let mut found = Found { listed: self.manifest.split.clone(), ..Found::default() };
+        let mut logged = Logged::default();
         let mut plan = if let Some(downsampling) = &self.downsampling {
             downsampling.plan(self, &mut holders, inputs_max).await?
         } else if let Work::Purge { segment, .. } = self.job.work {
@@ -211,6 +215,7 @@ impl IndexJob<'_> {
                 Search::Found(found) => found,
                 Search::IndexedBefore(ids) => return Ok(Ending::IndexedBefore(ids)),
             };
+            logged = Box::pin(logged::find(self, &mut holders, &mut found)).await?;
             self.runner.release_after(spans_of(new)).await;
             found.traces.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
             purge::plan_new(self, &mut holders, &hidden_by(found.traces.iter().flatten())).await?
@@ -223,7 +228,7 @@ impl IndexJob<'_> {
         // Two segments that have not been compared yet may share a trace. If its part moves out of
         // one of them, only the new segment can still find the other part.
         let is_uncompared = self.manifest.segments.iter().any(|segment| segment.compared_from > 0);
-        let mut leaving = merged.holders.union(&plan.holders);
+        let mut leaving = merged.holders.union(&plan.holders).chain(&logged.holders);
         if is_uncompared && leaving.any(|&at| holders[at].serial.is_some()) {
             found.compared_from = self.manifest.next_serial;
         }
@@ -239,7 +244,7 @@ impl IndexJob<'_> {
         let recounted = sorted.iter().filter(|(it, _)| !matches!(it.counting, Counting::Before(_)));
         let mut hidden = hidden_by(recounted.flat_map(|(_, own)| own).chain(&removed).flatten());
         hidden.retain(|&at, _| !holders[at].is_downsampled_now || holders[at].counted_in.is_some());
-        let mut written = patches.write(self, &holders, &plan, sorted).await?;
+        let mut written = patches.write(self, &holders, &plan, &logged, sorted).await?;
 
         // Only a patch can take over the `wal` of a block, even of one without spans.
         let is_emptied = |at: usize| {
@@ -322,6 +327,7 @@ impl IndexJob<'_> {
             met,
             purged_segments: plan.purged_segments,
             purged_serials: plan.purged_serials,
+            log_records: logged.objects,
         };
         Ok(Ending::Prepared(Box::new((indexed, out))))
     }
@@ -408,6 +414,7 @@ impl IndexJob<'_> {
             }
             return Err(error);
         }
+        self.runner.metrics.log_records.add_counts(self.tenant, patches.log_counts);
         if let Some(sum) = patches.sum() {
             self.runner.metrics.add_merge(&emptied, &sum);
         }

@@ -5,7 +5,11 @@
 //! spans. So traces that are [counted](Counting) differently never share a patch. Nor do traces with
 //! weights share one with others, which earlier versions must still be able to read.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures::TryStreamExt;
 use object_store::ObjectStore;
@@ -14,7 +18,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{BlockMeta, meta::Downsampled};
-use skein_spans::{BlockId, builder::SpanBuilder};
+use skein_spans::{BlockId, builder::SpanBuilder, logs::LogCounts};
 use skein_summary::tables::TableLimits;
 
 use super::{
@@ -22,6 +26,7 @@ use super::{
     copying::{self, Copied},
     hidden_by,
     holders::{Holder, Holders, Piece},
+    logged::Logged,
 };
 use crate::{
     jobs::{computed, earliest_kept_end, loading::read_rows, reading::GroupRows},
@@ -118,13 +123,15 @@ pub(super) struct Patches {
     ids: Vec<BlockId>,
     traces: u64,
     bytes: u64,
+    pub(super) log_counts: LogCounts,
     is_kept: bool,
 }
 
 impl Patches {
     pub(super) fn new(indexing: &IndexJob<'_>) -> Self {
         let (store, tenant) = (indexing.runner.store.clone(), indexing.tenant.clone());
-        Self { store, tenant, ids: Vec::new(), traces: 0, bytes: 0, is_kept: false }
+        let log_counts = LogCounts::default();
+        Self { store, tenant, ids: Vec::new(), traces: 0, bytes: 0, log_counts, is_kept: false }
     }
 
     /// Writes traces to as many patches as they need, and returns the metas without `replaces` and
@@ -134,6 +141,7 @@ impl Patches {
         indexing: &IndexJob<'_>,
         holders: &Holders,
         plan: &Plan,
+        logged: &Logged,
         sorted: Sorted,
     ) -> Result<Vec<(BlockMeta, Counting)>> {
         let mut written = Vec::new();
@@ -146,7 +154,7 @@ impl Patches {
             let mut rest = traces.as_slice();
             while !rest.is_empty() {
                 let (own, later) = rest.split_at(fitting(indexing, holders, rest));
-                let (meta, sources) = self.write_one(indexing, holders, own).await?;
+                let (meta, sources) = self.write_one(indexing, holders, logged, own).await?;
                 let sources: Vec<&Holder> = sources.into_iter().map(|at| &holders[at]).collect();
                 let downsampled =
                     (!kind.is_ordinary).then(|| downsampled(indexing, plan, &sources, own));
@@ -156,7 +164,7 @@ impl Patches {
         }
         // Only a block that replaces the inputs keeps them from counting again after a crash.
         if written.is_empty() && !plan.holders.is_empty() {
-            let (meta, _) = self.write_one(indexing, holders, &[]).await?;
+            let (meta, _) = self.write_one(indexing, holders, logged, &[]).await?;
             let sources: Vec<&Holder> = plan.holders.iter().map(|&at| &holders[at]).collect();
             let downsampled = (plan.stage_nanos > 0).then(|| Downsampled {
                 kept_until_unix_nano: None,
@@ -172,6 +180,7 @@ impl Patches {
         &mut self,
         indexing: &IndexJob<'_>,
         holders: &Holders,
+        logged: &Logged,
         traces: &[Vec<Piece>],
     ) -> Result<(BlockMeta, Vec<usize>)> {
         let rows = hidden_by(traces.iter().flatten());
@@ -212,6 +221,18 @@ impl Patches {
                 "read {} spans, expected {expected}",
                 builder.len()
             )));
+        }
+        let ids: BTreeSet<u128> = traces.iter().map(|pieces| pieces[0].trace).collect();
+        ids.into_iter().for_each(|trace| logged.add_to(&mut builder, trace));
+        if !builder.waiting_records().is_empty() {
+            let attached = computed(move || {
+                builder.attach_log_records();
+                Ok(builder)
+            });
+            builder = attached.await?;
+            let counts = builder.take_log_counts();
+            unpacked += counts.added_bytes;
+            self.log_counts += counts;
         }
         let id = BlockId::random();
         self.ids.push(id);

@@ -191,6 +191,30 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
     Ok(Search::Found(found))
 }
 
+/// Returns the visible pieces that the indexed blocks in the lookback window have of `traces`, and adds these
+/// blocks to `holders`. Errors: those of the store, `Data`.
+pub(super) async fn indexed_pieces(
+    indexing: &IndexJob<'_>,
+    holders: &mut Holders,
+    traces: &[TimedTrace],
+    found: &mut Found,
+) -> Result<BTreeMap<u128, Vec<Piece>>> {
+    if traces.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let IndexJob { segments, tenant, manifest, limits, .. } = indexing;
+    let lookback =
+        copies_in_lookback(segments, tenant, manifest, limits.lookback_bytes, traces).await?;
+    found.compared_from = found.compared_from.max(lookback.compared_from);
+    let mut hits: BTreeMap<u64, Hits> = BTreeMap::new();
+    for (id, serial) in lookback.candidates {
+        hits.entry(serial).or_default().ids.push(id);
+    }
+    drop_vacated(manifest, &mut hits);
+    let blocks = blocks_of(indexing, &hits, &HashMap::new()).await?;
+    Ok(confirm(indexing, holders, blocks, hits).await?.pieces)
+}
+
 /// Returns the traces that lie in several new blocks, and the times of all their traces.
 fn compare_new(new: &[SourceRef]) -> (BTreeSet<u128>, Vec<TimedTrace>) {
     let lists: Vec<&[u128]> = new.iter().map(|source| source.traces().ids()).collect();
@@ -336,7 +360,11 @@ fn pieces_in(holder: usize, source: &SourceRef, hits: &Hits) -> Vec<(u128, Piece
 }
 
 /// Adds the pieces that the new blocks have of the traces `ids`, which must ascend.
-fn add_new_pieces(new: &[SourceRef], ids: Vec<u128>, pieces: &mut BTreeMap<u128, Vec<Piece>>) {
+pub(super) fn add_new_pieces(
+    new: &[SourceRef],
+    ids: Vec<u128>,
+    pieces: &mut BTreeMap<u128, Vec<Piece>>,
+) {
     let hits = Hits { ids, hashes: Vec::new() };
     for (at, source) in new.iter().enumerate() {
         for (id, piece) in pieces_in(at, source, &hits) {

@@ -1,0 +1,185 @@
+//! Log records as events of their spans.
+//!
+//! A receiver converts a record to an [`Event`] with the attribute [`MARK`], a *logged event*. It is
+//! never a row of the span table: it waits in a [builder](crate::builder) until the builder has its span.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | which events a span ends up with. The result does not depend on the order of arrival |
+//! | `records` | [`LogRecords`]: events by span, and their encoding for the WAL and the object store |
+//! | `attach` | gives the spans of a builder their events |
+
+mod attach;
+mod records;
+
+use std::cmp::Reverse;
+
+pub(crate) use self::attach::Attachments;
+pub use self::records::{LogRecords, SpanKey, write_span_records};
+use crate::event::Event;
+
+/// The integer attribute that marks a logged event. It numbers the records that a sender has
+/// written for one span at the same time, such as the messages of a prompt.
+pub const MARK: &str = "skein.log";
+/// The attribute with the body of the record.
+pub const BODY: &str = "log.body";
+/// The attribute with the severity of the record, from 1 (`TRACE`) to 24 (`FATAL4`).
+pub const SEVERITY_NUMBER: &str = "log.severity_number";
+/// The attribute with the logging library's name for the severity.
+pub const SEVERITY_TEXT: &str = "log.severity_text";
+
+/// The attribute with the class of an exception.
+pub const EXCEPTION_TYPE: &str = "exception.type";
+/// The attribute with its message.
+pub const EXCEPTION_MESSAGE: &str = "exception.message";
+/// The attribute with its stack trace.
+pub const EXCEPTION_STACKTRACE: &str = "exception.stacktrace";
+
+/// The most logged events of a span. The most severe ones stay, and of these the earliest.
+pub const EVENTS_PER_SPAN_MAX: usize = 128;
+
+/// The severities that count for a record without one: `ERROR` for an exception, otherwise `INFO`.
+const EXCEPTION_SEVERITY: i64 = 17;
+const DEFAULT_SEVERITY: i64 = 9;
+
+/// What has become of log records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LogCounts {
+    /// The records that became events.
+    pub attached: u64,
+    /// The records that were sent before, or that repeat one of the span's own events.
+    pub duplicates: u64,
+    /// The records beyond [`EVENTS_PER_SPAN_MAX`].
+    pub excess: u64,
+    /// The size of the events and span copies that a builder has gained.
+    pub added_bytes: u64,
+}
+
+/// Orders the copies of a span by their logged events. The copy with the union of all others ranks highest.
+pub(crate) type Rank = (usize, i128, Reverse<u128>);
+
+/// Returns the rank of a span with these events.
+pub(crate) fn rank(events: &[Event]) -> Rank {
+    let logged = || events.iter().filter(|event| event.is_logged());
+    let severities = logged().map(|event| i128::from(event.severity())).sum();
+    let times = logged().map(|event| u128::from(event.time_unix_nano)).sum();
+    (logged().count(), severities, Reverse(times))
+}
+
+impl Event {
+    /// Returns true if the event was a log record.
+    pub fn is_logged(&self) -> bool {
+        self.attribute(MARK).is_some()
+    }
+
+    fn is_exception(&self) -> bool {
+        !self.text(EXCEPTION_TYPE).is_empty()
+            || !self.text(EXCEPTION_MESSAGE).is_empty()
+            || !self.text(EXCEPTION_STACKTRACE).is_empty()
+    }
+
+    fn severity(&self) -> i64 {
+        let implied = || if self.is_exception() { EXCEPTION_SEVERITY } else { DEFAULT_SEVERITY };
+        self.integer(SEVERITY_NUMBER).unwrap_or_else(implied)
+    }
+
+    /// Returns true if both events are the same record. A resent record may have another [`MARK`].
+    fn is_same_record(&self, other: &Self) -> bool {
+        let is_content = |(key, _): &&(Vec<u8>, Vec<u8>)| key != MARK.as_bytes();
+        self.time_unix_nano == other.time_unix_nano
+            && self.name == other.name
+            && self
+                .attributes
+                .iter()
+                .filter(is_content)
+                .eq(other.attributes.iter().filter(is_content))
+    }
+
+    /// Returns true if this logged event reports the same as `own`, an event that the span was sent with.
+    fn repeats(&self, own: &Self) -> bool {
+        if self.is_exception() && own.is_exception() {
+            return self.is_same_exception(own);
+        }
+        self.time_unix_nano == own.time_unix_nano && self.name == own.name
+    }
+
+    /// Loggers and tracers describe an exception differently. Python's logger gives the class without its
+    /// module, and the first argument as the message. Node's tracer gives the error code as the type.
+    fn is_same_exception(&self, own: &Self) -> bool {
+        let (stack, own_message) = (self.text(EXCEPTION_STACKTRACE), own.text(EXCEPTION_MESSAGE));
+        let class = self.exception_class();
+        let is_same_message = self.text(EXCEPTION_MESSAGE) == own_message;
+        if class != own.exception_class() {
+            return is_same_message && !stack.is_empty() && stack == own.text(EXCEPTION_STACKTRACE);
+        }
+        let line = [class, b": ", own_message].concat();
+        let ends_line =
+            |at: usize| matches!(stack.get(at + line.len()), None | Some(b'\n' | b'\r'));
+        is_same_message || memchr::memmem::find_iter(stack, &line).any(ends_line)
+    }
+
+    fn exception_class(&self) -> &[u8] {
+        self.text(EXCEPTION_TYPE).rsplit(|&byte| byte == b'.').next().unwrap_or_default()
+    }
+}
+
+/// Adds those of `more` that `known` lacks, and sorts `known` by time. Both have logged events of one
+/// span. Equal records within one list are separate log lines, so the longer run of them stays. Counts the
+/// added events as attached.
+fn unite(known: &mut Vec<Event>, more: Vec<Event>) -> LogCounts {
+    let mut counts = LogCounts::default();
+    let (mut unmatched, mut new): (Vec<&Event>, _) = (known.iter().collect(), Vec::new());
+    for event in more {
+        match unmatched.iter().position(|own| own.is_same_record(&event)) {
+            Some(at) => {
+                unmatched.swap_remove(at);
+                counts.duplicates += 1;
+            }
+            None => new.push((event, true)),
+        }
+    }
+    if new.is_empty() {
+        return counts;
+    }
+    let mut all: Vec<(Event, bool)> = known.drain(..).map(|it| (it, false)).chain(new).collect();
+    all.sort_by(|(a, _), (b, _)| {
+        let by_mark = || a.integer(MARK).cmp(&b.integer(MARK));
+        a.time_unix_nano.cmp(&b.time_unix_nano).then_with(by_mark).then_with(|| a.cmp(b))
+    });
+    let mut by_severity: Vec<usize> = (0..all.len()).collect();
+    if all.len() > EVENTS_PER_SPAN_MAX {
+        by_severity.sort_by_cached_key(|&at| Reverse(all[at].0.severity()));
+        by_severity.truncate(EVENTS_PER_SPAN_MAX);
+        by_severity.sort_unstable();
+    }
+    for (at, (event, is_new)) in all.into_iter().enumerate() {
+        if by_severity.binary_search(&at).is_ok() {
+            counts.attached += u64::from(is_new);
+            known.push(event);
+        } else {
+            counts.excess += 1;
+        }
+    }
+    counts
+}
+
+/// Adds `records` to `logged`, the logged events of a span that was sent with the events `own`.
+fn attach(own: &[Event], logged: &mut Vec<Event>, mut records: Vec<Event>) -> LogCounts {
+    let count = records.len();
+    records.retain(|record| !own.iter().any(|event| record.repeats(event)));
+    let repeated = (count - records.len()) as u64;
+    let counts = unite(logged, records);
+    LogCounts { duplicates: counts.duplicates + repeated, ..counts }
+}
+
+impl std::ops::AddAssign for LogCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.attached += other.attached;
+        self.duplicates += other.duplicates;
+        self.excess += other.excess;
+        self.added_bytes += other.added_bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests;
