@@ -106,6 +106,26 @@ test("message 10 follows message 9", () => {
   );
 });
 
+test("log records have a message in their body, or all messages in their attributes", () => {
+  const bodies: [string, object][] = [
+    ["gen_ai.system.message", { content: "Be brief." }],
+    ["gen_ai.user.message", { content: "Weather in Paris?" }],
+    ["gen_ai.assistant.message", { tool_calls: [{ id: "c1", function: { name: "weather", arguments: PARIS } }] }],
+    ["gen_ai.tool.message", { id: "c1", content: "rain", tool_calls: null }],
+    ["gen_ai.choice", { index: 0, finish_reason: "stop", message: { content: "It rains." } }],
+  ];
+  const records = bodies.map(([name, body], at): [string, object] => [
+    name,
+    { "gen_ai.system": "openai", "log.body": JSON.stringify(body), "skein.log": at },
+  ]);
+  assert.deepEqual(lines(read({}, records)), WEATHER);
+  const list = (role: string, content: string) =>
+    JSON.stringify([{ role, parts: [{ type: "text", content }], name: null }]);
+  const details = { "gen_ai.input.messages": list("user", "Hi"), "gen_ai.output.messages": list("assistant", "Hello") };
+  const events: [string, object][] = [["gen_ai.client.inference.operation.details", { ...details, "skein.log": 0 }]];
+  assert.deepEqual(lines(read({}, events)), ["user Hi", "> assistant Hello"]);
+});
+
 test("events, with their body in attributes, in one attribute, or in an attribute of the span", () => {
   const bodies: [string, object][] = [
     ["gen_ai.system.message", { content: "Be brief." }],

@@ -21,6 +21,7 @@ test("TraceQL stays as it is, and a condition gets its braces", () => {
     ["http.status_code=500", '(.http.status_code = 500 || .http.status_code = "500")'],
     ["exception.type=KeyError", 'event.exception.type = "KeyError"'],
     ["span.cost = 5 && span.n > 1", "span.cost = 5 && span.n > 1"],
+    ["log.severity_text=WARN", 'event.log.severity_text = "WARN"'],
     ["event:name = exception", 'event:name = "exception"'],
     ["span:status = error", "span:status = error"],
   ]) {

@@ -44,7 +44,7 @@ export interface Release {
 export interface Incident {
   id: string;
   origin: Origin;
-  kind: "errors" | "latency" | "repeated_calls" | "waiting" | "missing_calls" | "traffic";
+  kind: "errors" | "latency" | "repeated_calls" | "waiting" | "missing_calls" | "traffic" | "exceptions";
   /** Unix seconds. `end` is null while the incident goes on. */
   start: number;
   end: number | null;

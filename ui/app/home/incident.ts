@@ -13,6 +13,7 @@ const KINDS: Record<Incident["kind"], string> = {
   repeated_calls: "Repeated calls",
   waiting: "Wait time",
   missing_calls: "Missing calls",
+  exceptions: "Logged exceptions",
   traffic: "Traffic",
 };
 

@@ -4,7 +4,7 @@
 // first turned into plain values, from which `messageOf` reads a message. Senders choose these values, so no shape
 // is taken for granted: an unknown shape is shown as its JSON.
 
-import type { AnyValue, KeyValue, Span } from "../ask/otlp.ts";
+import type { AnyValue, Event, KeyValue, Span } from "../ask/otlp.ts";
 import { count } from "../time.ts";
 
 export interface Part {
@@ -84,6 +84,11 @@ export function isMessageKey(key: string): boolean {
   return (
     key === INSTRUCTIONS || [INPUT, OUTPUT].some(({ list, numbered }) => key === list || numbered.some(isNumbered))
   );
+}
+
+/** Whether an event holds messages, which the conversation shows. */
+export function isMessageEvent({ name = "", attributes = [] }: Event): boolean {
+  return name === CHOICE || MESSAGE_EVENT.test(name) || attributes.some(({ key }) => isMessageKey(key));
 }
 
 function plain(value: AnyValue | undefined): unknown {
@@ -195,8 +200,8 @@ function eventsOf(span: Span, attributes: Fields): Conversation {
   for (const [name, fields] of events) {
     const role = name === CHOICE ? "assistant" : MESSAGE_EVENT.exec(String(name))?.[1];
     if (!role) continue;
-    // Events of spans have no body, so some libraries put it into an attribute.
-    const body = parsed(fields["gen_ai.event.content"] ?? nested(fields));
+    // Events of spans have no body, so it is in an attribute.
+    const body = parsed(fields["log.body"] ?? fields["gen_ai.event.content"] ?? nested(fields));
     const message: Message = isFields(body)
       ? messageOf(body, role)
       : { role, parts: [{ kind: looksLikeJson(body) ? "raw" : "text", text: asText(body) }] };

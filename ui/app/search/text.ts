@@ -8,14 +8,17 @@ const FIELD =
   /(?:(?:span|resource|event|link|instrumentation|trace)[.:]|\.)[^\s=!<>]+|name|status|statusMessage|kind|duration|traceDuration|rootName|rootServiceName/;
 const CONDITION = new RegExp(`^\\(*(${FIELD.source})\\s*(=|!=|!~|<|>)`);
 const PAIR = /^([\w.:-]+)\s*=\s*("[^"]*"|[^\s"~=&|][^"=&|]*)$/;
+/** Attributes that only events have. */
+const EVENT_KEY = /^(exception\.|log\.(body|severity_number|severity_text)$)/;
 
-/** Where names, errors, URLs and statements are, by OpenTelemetry's conventions. */
+/** Where names, errors, log messages, URLs and statements are, by OpenTelemetry's conventions. */
 export const USUAL_FIELDS = [
   "resource.service.name",
   "name",
   "statusMessage",
   "event.exception.type",
   "event.exception.message",
+  "event.log.body",
   "span.error.type",
   "span.url.full",
   "span.url.path",
@@ -38,7 +41,7 @@ export function asQuery(typed: string): string | undefined {
   const isField = CONDITION.test(typed);
   // `id=3` may be a piece of a URL, but attributes have dots in their names.
   if (key && (key.includes(".") || (isField && /name$|message$/i.test(key)))) {
-    const field = isField ? key : attribute(key.startsWith("exception.") ? "event" : "", key);
+    const field = isField ? key : attribute(EVENT_KEY.test(key) ? "event" : "", key);
     return `{ ${equalsUntyped(field, unquoted(value))} }`;
   }
   return isField ? `{ ${typed} }` : undefined;

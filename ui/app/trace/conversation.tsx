@@ -72,8 +72,9 @@ function Talk({ talk, earlier }: { talk: Conversation; earlier: Conversation }) 
   if (isEmpty(talk)) {
     return (
       <p class="quiet">
-        This span has no messages. Many libraries send none by default, or send them as logs, which Skein does not
-        store. Look for a setting such as <code>OTEL_INSTRUMENTATION_GENAI_CAPTURE_MESSAGE_CONTENT</code>.
+        This span has no messages. Many libraries send none by default: look for a setting such as{" "}
+        <code>OTEL_INSTRUMENTATION_GENAI_CAPTURE_MESSAGE_CONTENT</code>. Messages that are sent as logs also need the
+        override <code>ingestion.log_events.enabled</code>.
       </p>
     );
   }

@@ -2,7 +2,7 @@
 
 import { problemText } from "../ask/api.ts";
 import { type Calls, callsOf, NO_CALLS } from "./calls.ts";
-import { eventsOf } from "./events.ts";
+import { type Events, eventsOf, NO_EVENTS } from "./events.ts";
 import { type Failure, failuresOf, originOf } from "./failures.ts";
 import { type Headline, headlineOf } from "./headline.ts";
 import { type Links, linksOf, NO_LINKS } from "./links.ts";
@@ -23,8 +23,7 @@ export interface Loaded {
   headline: Headline;
   /** Of each service the number of its colour; others are grey. */
   colours: number[];
-  /** The times of the events on a span, as the starts of spans. */
-  events: Map<number, number[]>;
+  events: Events;
   /** The span in which the failure of the root begins, or -1. */
   origin: number;
   failures: Map<number, Failure>;
@@ -52,7 +51,7 @@ export function analysed(id: string, spans: Spans, broken: string): Loaded {
   });
   const [rows, headline] = [new Rows(spans, tree), headlineOf(spans, tree)];
   const details = {
-    events: new Map(),
+    events: NO_EVENTS,
     failures: new Map(),
     targets: new Map(),
     links: NO_LINKS,

@@ -1,14 +1,16 @@
-// The note at the end of a row of the waterfall: the model and its tokens, a link, a call target or clock skew.
+// The note at the end of a row of the waterfall: a logged warning, the model and its tokens, a link, a call target or clock skew.
 
 import { added, callsText, tokensText, UNUSED, usageText } from "../models/usage.ts";
 import { count, duration } from "../time.ts";
+import type { Warning } from "./events.ts";
 import { hrefOf } from "./linked.tsx";
 import { type Link, sidesOf, verbOf, waitText } from "./links.ts";
 import type { Loaded } from "./loaded.ts";
+import { ERROR, severityName } from "./logs.ts";
 import { skewText } from "./skew.ts";
 
 export interface Note {
-  kind: "call" | "sum" | "link" | "target" | "skew";
+  kind: "warning" | "error" | "call" | "sum" | "link" | "target" | "skew";
   /** A name, which is cut if there is too little room. */
   name: string;
   figures: string;
@@ -18,19 +20,29 @@ export interface Note {
 
 /** Returns the notes for the row of a span, which may stand for alike siblings. */
 export function notesOf(loaded: Loaded, span: number): Note[] {
-  const { tree, rows, calls, links, targets, skews } = loaded;
-  if (calls.sums.size + links.all.length + targets.size + skews.size === 0) return [];
+  const { tree, rows, calls, links, targets, skews, events } = loaded;
+  if (calls.sums.size + links.all.length + targets.size + skews.size + events.warnings.length === 0) return [];
   const isFolded = rows.members(span) > 1;
   const end = isFolded ? tree.alikeAfter[span] : tree.after[span];
   // A closed row shows the links of the spans that it hides, or nobody would find them.
   const shown = rows.isOpen(span)
     ? (links.bySpan.get(span) ?? [])
     : links.all.filter((link) => link.span >= span && link.span < end);
+  const warnedUntil = rows.isOpen(span) ? span + 1 : end;
   return [
+    warningNote(events.warnings.filter((warning) => warning.span >= span && warning.span < warnedUntil)),
     callNote(loaded, span, end) ?? targetNote(loaded, span, end),
     linkNote(shown),
     skewNote(skews.get(span)),
   ].filter((note) => note !== null);
+}
+
+function warningNote([worst, ...others]: Warning[]): Note | null {
+  if (!worst) return null;
+  const name = `${severityName(worst.level)} ${worst.text}`.trim();
+  const figures = others.length > 0 ? `+${count(others.length)}` : "";
+  const title = others.length > 0 ? `${name}, and ${count(others.length)} more` : name;
+  return { kind: worst.level >= ERROR ? "error" : "warning", name, figures, title };
 }
 
 function targetNote({ tree, targets }: Loaded, span: number, end: number): Note | null {

@@ -5,7 +5,7 @@ import { type Row, sql } from "../ask/api.ts";
 import { type AnyValue, type Found, hexId, type KeyValue, valueText } from "../ask/otlp.ts";
 import { percentile, text, time, weighted } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
-import { conversationOf, isEmpty, isMessageKey } from "../models/messages.ts";
+import { conversationOf, isEmpty, isMessageEvent, isMessageKey } from "../models/messages.ts";
 import { Copy } from "../parts/copy.tsx";
 import { Name } from "../parts/name.tsx";
 import { place } from "../place.ts";
@@ -17,6 +17,7 @@ import { useFound } from "./found.ts";
 import { atOnce } from "./headline.ts";
 import { LinksOfSpan, PointsHere } from "./linked.tsx";
 import type { Loaded } from "./loaded.ts";
+import { ERROR, isInHeading, type LogRecord, recordOf, WARN } from "./logs.ts";
 import { Long, VALUE_MAX } from "./long.tsx";
 import { CLIENT } from "./spans.ts";
 import { type Stack, stacksOf } from "./stacks.tsx";
@@ -30,6 +31,8 @@ const LINE_MAX = 34;
 const BARS = 30;
 /** Longer values get no link to a search, because nobody could read the query. */
 const QUERIED_MAX = 300;
+/** The heading of a log record has this much of its body, and of its exception. */
+const HEADING_MAX = 200;
 
 interface Props {
   loaded: Loaded;
@@ -83,6 +86,8 @@ function Single(props: Props) {
   const isSaid = ({ key }: KeyValue) => talk !== undefined && !isEmpty(talk) && isMessageKey(key);
   const isBelow = ({ value }: KeyValue) => stacks.has(valueText(value));
   const said = it?.span.attributes?.filter(isSaid) ?? [];
+  // A logged warning is usually the reason why the span was selected, so it comes first.
+  const hasWarning = it?.span.events?.some((event) => (recordOf(event)?.level ?? 0) >= WARN);
   return (
     <aside class="card det" aria-label="Selected span">
       <Heading {...props} />
@@ -108,6 +113,7 @@ function Single(props: Props) {
       {problem && <p class="notice bad">{problem}</p>}
       {it && talk && (
         <>
+          {hasWarning && <Events it={it} isBelow={isBelow} />}
           <CallOfModel loaded={loaded} span={span} it={it} own={talk} />
           <LinksOfSpan loaded={loaded} span={span} it={it} />
           <Attributes
@@ -116,7 +122,7 @@ function Single(props: Props) {
             attributes={it.span.attributes?.filter((one) => !isSaid(one) && !isBelow(one))}
           />
           {said.length > 0 && <AsSent attributes={said} />}
-          <Events it={it} isBelow={isBelow} />
+          {!hasWarning && <Events it={it} isBelow={isBelow} />}
           <PointsHere loaded={loaded} span={span} />
           <Attributes title="Resource" scope="resource" attributes={it.resource} />
           <Attributes title="Scope" attributes={scopeOf(it)} />
@@ -243,26 +249,47 @@ function Events({ it: { span }, isBelow }: { it: Found; isBelow: (attribute: Key
   return (
     <>
       <h3>Events</h3>
-      {span.events.map((event, at) => (
-        <details key={`${at} ${event.timeUnixNano}`} open={span.events?.length === 1}>
-          <summary>
-            <span class="quiet">{duration(since(event.timeUnixNano))}</span> {event.name || "(no name)"}
-          </summary>
-          <table>
-            <tbody>
-              {(event.attributes ?? [])
-                .filter((one) => !isBelow(one))
-                .map(({ key, value }) => (
-                  <tr key={key}>
-                    <Key name={key} />
-                    <Value text={valueText(value)} />
-                  </tr>
-                ))}
-            </tbody>
-          </table>
-        </details>
-      ))}
+      {span.events.map((event, at) => {
+        const record = recordOf(event);
+        // The conversation above shows the messages.
+        const isSaid = isMessageEvent(event);
+        return (
+          <details key={`${at} ${event.timeUnixNano}`} open={span.events?.length === 1 && !(record && isSaid)}>
+            <summary>
+              <span class="quiet">{duration(since(event.timeUnixNano))}</span>{" "}
+              {record && !isSaid ? <Logged name={event.name} record={record} /> : event.name || "(no name)"}
+            </summary>
+            <table>
+              <tbody>
+                {(event.attributes ?? [])
+                  .filter((one) => !isBelow(one) && !(record && isInHeading(one.key)))
+                  .map(({ key, value }) => (
+                    <tr key={key}>
+                      <Key name={key} />
+                      <Value text={valueText(value)} />
+                    </tr>
+                  ))}
+              </tbody>
+            </table>
+          </details>
+        );
+      })}
     </>
+  );
+}
+
+/** The heading of an event that was a log record. */
+function Logged({ name = "", record: { level, severity, body, exception } }: { name?: string; record: LogRecord }) {
+  const texts = [/^(log|exception)$/.test(name) ? "" : name, exception.endsWith(body) ? "" : body, exception];
+  const lines = texts.filter(Boolean).map((text) => {
+    const line = text.slice(0, HEADING_MAX).split("\n")[0];
+    return line.length < text.trimEnd().length ? `${line}…` : line;
+  });
+  return (
+    <span class="logged">
+      {severity && <span class={level >= ERROR ? "severity serious" : "severity"}>{severity.slice(0, 20)} </span>}
+      {lines.join(" · ") || name}
+    </span>
   );
 }
 

@@ -45,7 +45,7 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
       rows,
       colourOf: colourOf(loaded),
       found: found?.marks ?? null,
-      events: loaded.events,
+      events: loaded.events.times,
       codeOf: (span) => loaded.failures.get(span)?.code ?? "",
       notesOf: (span) => notesOf(loaded, span),
     });

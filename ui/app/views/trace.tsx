@@ -305,7 +305,7 @@ function Legend({ loaded: { spans, rows, events, calls } }: { loaded: Loaded }) 
         <b class="many">n ×</b>
         similar spans, collapsed
       </span>
-      {events.size > 0 && (
+      {events.times.size > 0 && (
         <span>
           <i class="event" />
           event
