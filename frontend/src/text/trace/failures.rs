@@ -1,8 +1,11 @@
 //! Why a span failed, in a few words.
 
-use skein_proto::otlp::{common::v1::KeyValue, trace::v1::Span};
+use skein_proto::otlp::{
+    common::v1::KeyValue,
+    trace::v1::{Span, span::Event},
+};
 
-use super::picture::shown;
+use super::{logs, picture::shown};
 
 /// Attributes with the status code of a call, each with the words that stand before its value.
 const CODES: [(&str, &str); 7] = [
@@ -44,17 +47,20 @@ pub(super) fn reason(span: &Span) -> Option<String> {
     if !message.is_empty() {
         return Some(message.to_owned());
     }
-    exception(span).or_else(|| code(span))
+    // Logged exceptions have a line of their own, and may have been caught.
+    let mut own = span.events.iter().rev().filter(|event| !logs::is_record(event));
+    own.find_map(exception).or_else(|| code(span))
 }
 
-fn text_of(attributes: &[KeyValue], key: &str) -> Option<String> {
+pub(super) fn text_of(attributes: &[KeyValue], key: &str) -> Option<String> {
     let found = attributes.iter().find(|attribute| attribute.key == key)?;
     Some(shown(found.value.as_ref())).filter(|text| !text.is_empty())
 }
 
-fn exception(span: &Span) -> Option<String> {
-    let exception = span.events.iter().rfind(|event| event.name == "exception")?;
-    let text = |key: &str| text_of(&exception.attributes, key);
+/// Returns the type and the message of an event's exception. The event may have any name, such as
+/// `http.client.request.exception`.
+pub(super) fn exception(event: &Event) -> Option<String> {
+    let text = |key: &str| text_of(&event.attributes, key);
     match (text("exception.type"), text("exception.message")) {
         (Some(kind), Some(message)) => Some(format!("{kind}: {message}")),
         (kind, message) => kind.or(message),

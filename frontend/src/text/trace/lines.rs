@@ -5,7 +5,7 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-use super::{failures, tree::Node};
+use super::{failures, logs, tree::Node};
 
 /// Similar siblings share a line if there are at least this many. Fewer are easier to read one by
 /// one.
@@ -40,6 +40,7 @@ struct Likeness<'a> {
     name: &'a str,
     is_error: bool,
     reason: Option<String>,
+    warning: Option<String>,
     calls: u64,
 }
 
@@ -102,6 +103,7 @@ fn likeness<'a>(nodes: &[Node<'a>], at: usize) -> Likeness<'a> {
         name: &node.span.name,
         is_error: node.is_error(),
         reason: node.is_error().then(|| failures::reason(node.span)).flatten(),
+        warning: logs::worst_warning(node.span),
         calls: hasher.finish(),
     }
 }
@@ -112,14 +114,15 @@ fn children<'a>(nodes: &'a [Node<'_>], at: usize) -> impl Iterator<Item = usize>
     std::iter::successors(next(at + 1), move |child| next(child + 1 + nodes[*child].descendants))
 }
 
-/// Returns the numbers of at most `lines_max` lines, ascending. Failures come first, then the
-/// longest spans, each with all lines above it.
+/// Returns the numbers of at most `lines_max` lines, ascending. Failures come first, then
+/// logged warnings, then the longest spans, each with all lines above it.
 pub(super) fn weightiest(nodes: &[Node<'_>], lines: &[Line], lines_max: usize) -> Vec<usize> {
-    let mut weights: Vec<(bool, u64)> = lines
+    let mut weights: Vec<(bool, bool, u64)> = lines
         .iter()
         .map(|line| {
             let is_error = line.spans.iter().any(|at| nodes[*at].is_error());
-            (is_error, line.spans.iter().map(|at| nodes[*at].length()).sum())
+            let has_warning = line.spans.iter().any(|at| logs::has_warning(nodes[*at].span));
+            (is_error, has_warning, line.spans.iter().map(|at| nodes[*at].length()).sum())
         })
         .collect();
     // Give each line the greatest weight of all lines below it. Parents stand before their

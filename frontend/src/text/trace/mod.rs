@@ -7,6 +7,7 @@
 //! | [`calls`] | the statements and URLs behind a slow operation |
 //! | [`failures`] | why a span failed |
 //! | [`links`] | the other sides of links, such as the sender of a message |
+//! | [`logs`] | the severity and the text of log records |
 //! | [`models`] | calls of language models, and their tokens |
 //! | [`skew`] | corrects clock skew |
 //! | [`picture`] | draws the lines |
@@ -15,6 +16,7 @@ mod calls;
 mod failures;
 mod lines;
 mod links;
+mod logs;
 mod models;
 mod picture;
 mod skew;

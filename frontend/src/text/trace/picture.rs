@@ -18,6 +18,7 @@ use super::{
     calls::slowest_call,
     failures,
     lines::{self, Line},
+    logs,
     skew::Skew,
     tree::{self, Node},
 };
@@ -272,8 +273,9 @@ impl<'a> Picture<'a> {
         if nodes().any(|node| self.context.links.lead_to(node.span)) {
             parts.push("→ marks spans to which other traces link".to_owned());
         }
+        let has_failure = |node: &Node<'_>| node.is_error() || logs::has_warning(node.span);
         if !is_detailed
-            && nodes().any(|node| node.is_error() && failures::has_stack_trace(node.span))
+            && nodes().any(|node| has_failure(node) && failures::has_stack_trace(node.span))
         {
             parts.push(format!("{} shows the stack traces of failures", detail.more("-v")));
         }
@@ -333,6 +335,9 @@ impl<'a> Picture<'a> {
         );
         if let Some(reason) = first.is_error().then(|| failures::reason(first.span)).flatten() {
             self.below(out, indent, &reason, Screen::red);
+        }
+        if let Some(warning) = logs::worst_warning(first.span) {
+            self.below(out, indent, &warning, Screen::bold);
         }
         if let Some(tokens) = self.context.models.of(self.spans(line)) {
             self.below(out, indent, &tokens, Screen::dim);
@@ -408,8 +413,13 @@ fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
     }
     for event in &span.events {
         let after = event.time_unix_nano.saturating_sub(node.interval().0);
-        entry(&format!("event +{} ", duration(Duration::from_nanos(after))), &event.name);
+        let is_record = logs::is_record(event);
+        let heading = if is_record { logs::heading(event) } else { event.name.clone() };
+        entry(&format!("event +{} ", duration(Duration::from_nanos(after))), &heading);
         for attribute in &event.attributes {
+            if is_record && logs::IN_HEADING.contains(&attribute.key.as_str()) {
+                continue;
+            }
             let name = format!("  {} = ", table::clean(&attribute.key));
             entry(&name, &shown(attribute.value.as_ref()));
         }

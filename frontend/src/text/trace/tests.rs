@@ -249,6 +249,75 @@ fn a_failure_has_its_reason_and_its_stack_trace() {
 }
 
 #[test]
+fn an_exception_is_a_reason_whatever_the_name_of_its_event() {
+    let mut failed = span(1, 0, 0, 1, "GET");
+    failed.status = Some(Status { code: StatusCode::Error as i32, message: String::new() });
+    failed.events = vec![Event {
+        name: "http.client.request.exception".to_owned(),
+        attributes: vec![string("exception.type", "Timeout")],
+        ..Event::default()
+    }];
+    let trace = [of_service("shop", vec![failed])];
+    assert_eq!(names(&trace, Detail::Summary), ["✗ shop · GET", "  Timeout"]);
+}
+
+/// Returns the event of a log record, half a millisecond after the start of the trace.
+fn record(name: &str, severity: i64, mut attributes: Vec<KeyValue>) -> Event {
+    for (key, number) in [("log.severity_number", severity), ("skein.log", 0)] {
+        let value = AnyValue { value: Some(Value::IntValue(number)) };
+        attributes.push(KeyValue { value: Some(value), ..string(key, "") });
+    }
+    let time_unix_nano = BASE + MILLI / 2;
+    Event { name: name.to_owned(), time_unix_nano, attributes, ..Event::default() }
+}
+
+#[test]
+fn a_span_that_succeeds_shows_its_most_serious_log_record() {
+    let mut logging = span(1, 0, 0, 1, "pay");
+    let exception = vec![
+        string("log.body", "failed to pay"),
+        string("exception.type", "NoMoney"),
+        string("exception.stacktrace", "NoMoney\n\tat main"),
+    ];
+    logging.events = vec![
+        record("gen_ai.user.message", 9, vec![string("log.body", r#"{"content":"Hi"}"#)]),
+        record("log", 13, vec![string("log.body", "slow"), string("log.severity_text", "warning")]),
+        record("exception", 17, exception),
+    ];
+    let trace = [of_service("shop", vec![logging])];
+    let warning = "  ERROR failed to pay · NoMoney (and 1 more)";
+    assert_eq!(names(&trace, Detail::Summary), ["shop · pay", warning]);
+    let hint = "-v shows the stack traces of failures";
+    assert_eq!(shown(&trace, terminal(120, Detail::Summary)).last().unwrap(), hint);
+    let lines = shown(&trace, terminal(120, Detail::Everything { is_bounded: true }));
+    assert_eq!(
+        lines[7..],
+        [
+            "    event +500 µs INFO gen_ai.user.message",
+            r#"      log.body = {"content":"Hi"}"#,
+            "    event +500 µs WARNING log",
+            "      log.body = slow",
+            "    event +500 µs ERROR exception",
+            "      log.body = failed to pay",
+            "      exception.type = NoMoney",
+            "      exception.stacktrace = NoMoney",
+            "            at main",
+        ]
+    );
+}
+
+#[test]
+fn a_span_with_a_warning_is_not_folded_into_similar_ones() {
+    let mut spans = vec![span(1, 0, 0, 10, "root")];
+    spans.extend((2..6).map(|id| span(id, 1, id, id + 1, "step")));
+    spans[4].events = vec![record("log", 13, vec![string("log.body", "slow")])];
+    assert_eq!(
+        names(&[of_service("shop", spans)], Detail::Summary),
+        ["shop · root", "  3 × step", "  step", "    WARN slow"]
+    );
+}
+
+#[test]
 fn a_slow_operation_names_its_statement() {
     let statement = |mut span: Span, key: &str, text: &str| {
         span.attributes = vec![string(key, text)];
