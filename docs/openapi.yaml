@@ -1278,7 +1278,7 @@ components:
         series: { type: object, properties: { start: { type: number }, step: { type: number }, values: { type: array, items: { type: [number, "null"] } } } }
         release: { $ref: "#/components/schemas/Release" }
         affected: { type: array, items: { $ref: "#/components/schemas/Operation" } }
-        kind: { type: string, enum: [errors, latency, repeated_calls, waiting, missing_calls, traffic] }
+        kind: { type: string, enum: [errors, latency, repeated_calls, waiting, missing_calls, traffic, exceptions] }
         start: { type: number }
         end: { type: [number, "null"] }
         summary: { type: string }

@@ -4,6 +4,7 @@ use skein_base::{error::Result, stop, time::Window};
 
 use crate::{
     answers::{Changes, Incident, IncidentKind, OriginType, Release},
+    exceptions::Exceptions,
     fallback::{self, Cascade},
     find::{self, Detail},
     forest::Forest,
@@ -164,6 +165,7 @@ impl Outcome {
         }
         measured.sort_by(|a, b| b.0.total_cmp(&a.0));
         measured.sort_by_key(|it| it.2.finding.period.end.is_some());
+        let mut exceptions = Exceptions::new(visits);
         for (weight, impact, fault) in measured {
             stop::check()?;
             let is_routine = impact.affected() == 0
@@ -174,12 +176,20 @@ impl Outcome {
                 outcome.omitted += usize::from(is_incident);
                 continue;
             }
-            let incident = report::incident(&fault, visits, window, impact, &outcome.releases);
+            let mut incident = report::incident(&fault, visits, window, impact, &outcome.releases);
             if is_incident {
+                exceptions.mention(&mut incident, &fault);
                 outcome.incidents.push((weight, incident));
             } else {
                 outcome.harmless.push(incident);
             }
+        }
+        if history.is_some() {
+            // They come first, because lists for people show only a few harmless changes.
+            let mut harmless = exceptions.harmless(window, &outcome.releases)?;
+            harmless.append(&mut outcome.harmless);
+            harmless.truncate(INCIDENTS_MAX);
+            outcome.harmless = harmless;
         }
         for (_, incident) in &mut outcome.incidents {
             report::mention_surge(incident, &outcome.harmless);

@@ -351,22 +351,26 @@ pub enum IncidentKind {
     MissingCalls,
     /// A service gets far more or fewer requests, or has stopped sending.
     Traffic,
+    /// Calls that succeed log an exception that they did not log before. It is always harmless.
+    Exceptions,
 }
 
 impl IncidentKind {
     /// All kinds.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Errors,
         Self::Latency,
         Self::RepeatedCalls,
         Self::Waiting,
         Self::MissingCalls,
         Self::Traffic,
+        Self::Exceptions,
     ];
 
-    /// Returns whether it only says that there are more or fewer calls, which may hurt nobody.
+    /// Returns whether it only says that there are more or fewer calls or log records, which may hurt
+    /// nobody.
     pub fn is_volume(self) -> bool {
-        matches!(self, Self::MissingCalls | Self::Traffic)
+        matches!(self, Self::MissingCalls | Self::Traffic | Self::Exceptions)
     }
 
     /// Returns the name that JSON has.
@@ -378,6 +382,7 @@ impl IncidentKind {
             Self::Waiting => "waiting",
             Self::MissingCalls => "missing_calls",
             Self::Traffic => "traffic",
+            Self::Exceptions => "exceptions",
         }
     }
 }

@@ -66,6 +66,7 @@ pub(crate) fn obscurity(field: &FieldRef) -> u8 {
         FieldRef::Intrinsic(Intrinsic::Name) => 2,
         FieldRef::Intrinsic(_) => 4,
         _ if name == "service.version" || name == "exception.type" => 0,
+        _ if name.starts_with("log.severity_") => 5,
         _ if has(&["id", "uid", "pid", "ip", "port", "stacktrace", "escaped"]) => 5,
         _ if has(&["net", "network", "host", "address", "pod", "container", "process"]) => 4,
         _ if technical.iter().any(|prefix| name.split('.').next() == Some(prefix)) => 3,

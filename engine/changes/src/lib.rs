@@ -25,6 +25,7 @@
 //! | `overload` | a service that overloads its database |
 //! | `widespread` | a slowdown of everything |
 //! | `impact`, `timeouts` | separate incidents from harmless changes, and count affected requests |
+//! | `exceptions` | logged exceptions that are new |
 //! | `labels`, `wording`, `names` | semantic conventions; the wording of libraries; ids in span names |
 //! | `targets`, `requests` | what a span calls; which traces are user requests |
 //! | `releases`, `skew` | new versions; clock skew |
@@ -45,6 +46,7 @@ mod answers;
 mod chart;
 mod components;
 mod counts;
+mod exceptions;
 mod fallback;
 mod find;
 mod forest;

@@ -8,6 +8,7 @@ use skein_traceql::{FieldRef, Intrinsic, Query, Static};
 
 use crate::{
     answers::{Difference, Group, KeyValue},
+    exceptions::LOGGED,
     forest::Forest,
     keys, names,
     spans::{AttributeId, StoredKey, TEXT_BYTES_MAX, Value},
@@ -141,7 +142,9 @@ fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, F
     }
     facts.retain(|(_, fact), _| match fact {
         Fact::Name(name) => names.contains(name),
-        Fact::Attribute(id) => !spans.incomplete.contains(&spans.stored_key(*id)),
+        Fact::Attribute(id) => {
+            !spans.incomplete.contains(&spans.stored_key(*id)) && spans.key(*id) != LOGGED
+        }
         Fact::Failed => true,
     });
     facts

@@ -297,7 +297,8 @@ async fn read_traces(
 /// Returns the attributes that findings depend on. Only their evidence compares the others.
 pub fn detection_keys() -> Vec<Key<'static>> {
     let of_targets = crate::targets::naming_keys().map(|it| Key::Span(it.0));
-    crate::labels::keys().into_iter().map(|it| it.1).chain(of_targets).collect()
+    let of_labels = crate::labels::keys().into_iter().map(|it| it.1);
+    of_labels.chain(of_targets).chain([crate::exceptions::LOGGED]).collect()
 }
 
 /// Returns the counts, and the Unix seconds of the window that have spans. If these are a small part

@@ -13,7 +13,7 @@ use crate::{
     rise,
     sample::Sample,
     scan::{self, Cell, Episode, Rule, Tally},
-    spans::{AttributeId, TEXT_BYTES_MAX, Value},
+    spans::{AttributeId, Key, TEXT_BYTES_MAX, Value},
     statistics::{frequent, heaviest},
     text::{operation_condition, percent},
     visits::{AS_A_RULE, Series, Visit, Visits},
@@ -249,7 +249,11 @@ fn reason(visits: &Visits<'_>, hits: &[usize]) -> Option<String> {
         return Some(format!(" with status {name}"));
     }
     match forest.spans.value(reason) {
-        Value::Text(code) if code.parse::<u16>().is_ok() => Some(format!(" with status {code}")),
+        // Python logs the number of an `OSError` as its message. That is no status.
+        Value::Text(code) if code.parse::<u16>().is_ok() => {
+            let is_status = forest.spans.key(reason) != Key::Event("exception.message");
+            is_status.then(|| format!(" with status {code}"))
+        }
         Value::Int(code) => Some(format!(" with status {code}")),
         // A very long message may hold a payload, and summaries are sent out in alerts.
         Value::Text(text) if text.lines().next()?.len() < TEXT_BYTES_MAX => {

@@ -2,6 +2,7 @@
 
 mod application;
 mod differences;
+mod exceptions;
 mod generated;
 mod libraries;
 mod live;
