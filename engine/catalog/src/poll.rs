@@ -15,6 +15,7 @@
 //! | `age` | decides whether a query waits for a refresh, and forgets unused views |
 //! | `refresh` | chooses the way |
 //! | `quick` | makes a view from markers |
+//! | `overview` | does so for the rules of many tenants with one listing |
 //! | `reconciliation` | compares the folder with the manifest |
 //! | `fallback` | keeps the rollups of downsampled days in use until a manifest is repaired |
 //! | `unreadable` | finds the blocks of segments that are unreadable or archived |
@@ -31,6 +32,7 @@ mod fallback;
 mod folders;
 mod indexed;
 mod learn;
+mod overview;
 mod quick;
 mod reconciliation;
 mod refresh;
@@ -49,9 +51,13 @@ use skein_base::{
 use skein_spans::BlockId;
 use skein_store::{Backend, StorageSettings};
 
-pub use self::screening::{IdReader, SpanIds};
+pub use self::{
+    age::Reader,
+    screening::{IdReader, SpanIds},
+};
 use self::{
     age::Tenants,
+    overview::Overviews,
     refresh::{Depth, TOGETHER},
 };
 use super::{
@@ -132,6 +138,7 @@ pub struct Poller {
     lacks_scheduler: bool,
     id_reader: Option<IdReader>,
     tenants: Arc<Mutex<Tenants>>,
+    overviews: Arc<Overviews>,
 }
 
 impl Poller {
@@ -154,6 +161,7 @@ impl Poller {
             lacks_scheduler: false,
             id_reader: None,
             tenants: Arc::default(),
+            overviews: Arc::default(),
         }
     }
 

@@ -17,9 +17,13 @@ use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
 };
-use skein_catalog::{manifest::Tables, poll::Poller};
+use skein_catalog::{
+    manifest::Tables,
+    poll::{Poller, Reader},
+};
 use skein_compact::cluster::IngesterLogs;
 use skein_config::cluster::{ClusterSection, LOGS_AGE_MAX, Memberlist, Roles};
+use skein_engine::memory::is_thread_of_rules;
 use skein_flight::cluster::{PROTOCOL, SQL_REVISION};
 use skein_ingest::log::owner::{self, FORMAT, FORMAT_WITH_LOG_RECORDS, Holder};
 use skein_ring::{
@@ -396,7 +400,8 @@ impl Workers for QueryWorkers {
     async fn refresh_blocks(&self, tenant: &TenantId, named: &[BlockId]) -> Result<()> {
         // Ingesters and ended logs name their blocks for three polls. So together with them, a view
         // that is at most two polls old has all blocks (rule Q4 of `docs/internals/cluster.md`).
-        self.poller.refresh_if_old(tenant).await?;
+        let reader = if is_thread_of_rules() { Reader::Rule } else { Reader::User };
+        self.poller.refresh_for(tenant, reader).await?;
         self.poller.learn(tenant, named).await
     }
 

@@ -10,7 +10,7 @@ use skein_base::{
     tenant::TenantId,
     time::Window,
 };
-use skein_catalog::poll::Poller;
+use skein_catalog::poll::{Poller, Reader};
 use skein_engine::{
     plan::spill::{SpillDisk, SpillLimits, is_in_memory},
     service::{
@@ -71,18 +71,20 @@ fn services(
     service: Arc<impl QueryService + SqlService + AnalysisService>,
     poller: Option<Arc<Poller>>,
 ) -> Querier {
-    let on = |threads: &Handle, lookups: &Handle, for_rules| {
+    let on = |threads: &Handle, lookups: &Handle, reader, for_rules| {
         let queries = Arc::new(OnQueryThreads {
             engine: service.clone(),
             threads: threads.clone(),
             lookups: lookups.clone(),
             overrides: shared.overrides.clone(),
             poller: poller.clone(),
+            reader,
         });
         Querier { sql: queries.clone(), analysis: queries.clone(), queries, for_rules }
     };
-    let for_rules = shared.rules.as_ref().map(|threads| Box::new(on(threads, threads, None)));
-    on(&shared.query, &shared.lookups, for_rules)
+    let for_rules =
+        shared.rules.as_ref().map(|threads| Box::new(on(threads, threads, Reader::Rule, None)));
+    on(&shared.query, &shared.lookups, Reader::User, for_rules)
 }
 
 /// Creates an engine over the blocks of `storage` and the `live` spans of this process. Errors:
@@ -159,6 +161,7 @@ struct OnQueryThreads<S> {
     overrides: Arc<Overrides>,
     /// None in a cluster, whose coordinator checks the list of blocks itself.
     poller: Option<Arc<Poller>>,
+    reader: Reader,
 }
 
 impl<S> OnQueryThreads<S> {
@@ -188,7 +191,8 @@ impl<S> OnQueryThreads<S> {
         let Some(poller) = &self.poller else {
             return Self::run(threads, work).await.map_err(of_store);
         };
-        let refreshes: Vec<_> = tenants.iter().map(|it| poller.refresh_if_old(it)).collect();
+        let refreshes: Vec<_> =
+            tenants.iter().map(|it| poller.refresh_for(it, self.reader)).collect();
         try_join_all(refreshes).await?;
         let result = Self::run(threads, work).await;
         let kind = result.as_ref().err().map(Error::kind);

@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::timeout};
 use super::{Poller, erasures::TombstoneCache, folders::Remembered};
 
 /// In a cluster, a view with a manifest is refreshed at this age.
-const CLUSTER_AGE: Duration = Duration::from_secs(10);
+pub(super) const CLUSTER_AGE: Duration = Duration::from_secs(10);
 /// After a refresh has failed, queries do not try again for this long.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Queries that may use the old view wait for a refresh until it has run for this long. Otherwise
@@ -30,6 +30,15 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 const RECONCILIATION_PAUSE_FACTOR: u32 = 10;
 /// The number of tenants from which those without blocks are forgotten. Anybody can query any name.
 const TENANTS_KEPT: usize = 4096;
+
+/// The origin of a query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reader {
+    /// A client of the API.
+    User,
+    /// An alerting or recording rule. The rules of all tenants share their listings of the store.
+    Rule,
+}
 
 /// The tenants that this process has been asked for.
 #[derive(Debug, Default)]
@@ -62,7 +71,9 @@ pub(super) struct Facts {
     pub(super) reconciled: Option<(Stopwatch, Duration)>,
     /// The epoch of the manifest that the last refresh has put into the view.
     pub(super) epoch: Option<BlockId>,
-    /// True if that manifest is [provisional](crate::manifest::Manifest::provisional).
+    /// The write id and the ETag of the last manifest that was read for an overview.
+    pub(super) listed_manifest: Option<(BlockId, String)>,
+    /// True if the manifest in the view is [provisional](crate::manifest::Manifest::provisional).
     pub(super) is_provisional: bool,
     /// True if the last refresh has found downsampled blocks.
     pub(super) is_downsampled: bool,
@@ -109,9 +120,17 @@ impl Poller {
     /// if its view is older than two `blocklist_poll`, since ingesters may no longer name all blocks
     /// that it lacks.
     pub async fn refresh_if_old(&self, tenant: &TenantId) -> Result<()> {
-        self.refresh_if_due(tenant).await?;
+        self.refresh_for(tenant, Reader::User).await
+    }
+
+    /// Works like [`refresh_if_old`](Self::refresh_if_old) for any reader.
+    pub async fn refresh_for(&self, tenant: &TenantId, reader: Reader) -> Result<()> {
+        if reader == Reader::Rule {
+            self.overviews.note_rule(tenant);
+        }
+        self.refresh_if_due(tenant, reader).await?;
         if self.is_in_cluster || self.lacks_scheduler {
-            self.look_for_deletions(tenant).await;
+            self.look_for_deletions(tenant, reader).await;
         }
         Ok(())
     }
@@ -120,7 +139,9 @@ impl Poller {
     pub(super) async fn refresh_apart(&self, tenant: &TenantId, state: &TenantState) {
         let asked = Stopwatch::start();
         for _ in 0..2 {
-            let Some((began, mut ended)) = self.start_refresh(tenant, state) else { return };
+            let Some((began, mut ended)) = self.start_refresh(tenant, state, Reader::User) else {
+                return;
+            };
             drop(ended.changed().await);
             if began.elapsed() <= asked.elapsed() {
                 return;
@@ -128,9 +149,15 @@ impl Poller {
         }
     }
 
-    async fn refresh_if_due(&self, tenant: &TenantId) -> Result<()> {
+    async fn refresh_if_due(&self, tenant: &TenantId, reader: Reader) -> Result<()> {
         let (state, asked) = (self.tenant(tenant), Stopwatch::start());
         let age = || state.facts.lock().refreshed.map(|since| since.elapsed());
+        // Rules keep a view young, but postpone the check of its folder. A user's query catches up on it.
+        let is_checked = |limit: Duration| {
+            let (checked, limit) =
+                (state.facts.lock().checked, self.interval.saturating_add(limit));
+            reader == Reader::Rule || checked.is_some_and(|since| since.elapsed() < limit)
+        };
         let may_keep = || {
             // A view whose manifest this process has removed lacks the indexed blocks.
             let is_whole = self.catalog.snapshot(tenant).manifest.is_some()
@@ -145,11 +172,14 @@ impl Poller {
             };
             let due = if is_quick { self.interval.min(CLUSTER_AGE) } else { self.interval };
             let is_doubted = self.is_doubted(tenant, &state);
-            let is_younger = |limit| !is_doubted && age().is_some_and(|age| age < limit);
+            let is_younger =
+                |limit| !is_doubted && age().is_some_and(|age| age < limit) && is_checked(limit);
             if is_younger(due) {
                 return Ok(());
             }
-            let Some((began, mut ended)) = self.start_refresh(tenant, &state) else { break };
+            let Some((began, mut ended)) = self.start_refresh(tenant, &state, reader) else {
+                break;
+            };
             if is_younger(due * 2) {
                 return Ok(());
             }
@@ -161,7 +191,7 @@ impl Poller {
             {
                 break;
             }
-            if age().is_some_and(|age| age <= asked.elapsed()) {
+            if age().is_some_and(|age| age <= asked.elapsed()) && is_checked(asked.elapsed()) {
                 return Ok(());
             }
         }
@@ -205,6 +235,7 @@ impl Poller {
         &self,
         tenant: &TenantId,
         state: &TenantState,
+        reader: Reader,
     ) -> Option<(Stopwatch, watch::Receiver<()>)> {
         let mut facts = state.facts.lock();
         if let Some(running) = facts.running.clone().filter(|(_, it)| it.has_changed().is_ok()) {
@@ -217,7 +248,8 @@ impl Poller {
         facts.running = Some((Stopwatch::start(), ended));
         let (this, tenant) = (self.clone(), tenant.clone());
         tokio::spawn(async move {
-            if let Err(error) = this.refresh(&tenant).await {
+            let is_done = reader == Reader::Rule && this.refresh_from_overview(&tenant).await;
+            if !is_done && let Err(error) = this.refresh(&tenant).await {
                 tracing::warn!(%tenant, %error, "failed to poll the tenant's blocklist");
             }
             drop(sender);
@@ -236,6 +268,7 @@ impl Poller {
 
     pub(super) fn tidy(&self, keeps_views: bool) {
         self.catalog.forget_noted(self.recent_block_age);
+        self.overviews.forget_tenants(self.recent_block_age);
         if keeps_views {
             return;
         }

@@ -19,7 +19,7 @@ use skein_base::{
 use skein_spans::BlockId;
 use tokio::time::timeout;
 
-use super::{Poller, age::PATIENCE, try_all};
+use super::{Poller, Reader, age::PATIENCE, try_all};
 use crate::{
     TenantBlocks,
     deletions::{Action, Deletion, Receipt, list_open_of, read_open},
@@ -118,7 +118,7 @@ impl Poller {
     /// Refreshes a view that is rarely refreshed if the open deletions of the tenant have changed.
     /// Cost: one request per [`LOOK_AGE`] while the tenant is queried. If the store fails, queries
     /// go on with the old view.
-    pub(super) async fn look_for_deletions(&self, tenant: &TenantId) {
+    pub(super) async fn look_for_deletions(&self, tenant: &TenantId, reader: Reader) {
         let state = self.tenant(tenant);
         let is_due = || {
             let facts = state.facts.lock();
@@ -132,7 +132,13 @@ impl Poller {
             if !is_due() {
                 return Ok(());
             }
-            let (open, view) = (self.list_deletions(tenant).await?, self.catalog.snapshot(tenant));
+            // Blocks without a manifest may mean that the catalog was deleted, and the markers with it.
+            let trusts_markers = reader == Reader::Rule && self.catalog.snapshot(tenant).is_empty();
+            let open = match if trusts_markers { self.overview().await } else { None } {
+                Some(overview) => overview.deletions(tenant),
+                None => self.list_deletions(tenant).await?,
+            };
+            let view = self.catalog.snapshot(tenant);
             let is_same = view.deletions.iter().map(|known| known.id).eq(open)
                 && !view.deletions.iter().any(|known| may_change(known));
             if !is_same {

@@ -1,7 +1,10 @@
 //! Ingesters name their recent blocks to queries, so that a view may be somewhat old. This module
 //! adds the named blocks to a view, and finds the recent blocks of an ingester that has died.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use futures::{FutureExt, TryStreamExt};
 use object_store::path::Path;
@@ -106,7 +109,7 @@ impl Poller {
     pub async fn newest_blocks(&self) -> Result<(Vec<Arc<BlockMeta>>, Vec<TenantId>)> {
         let (tenants, rooted, markers) = futures::join!(
             self.list_tenants(),
-            self.tenants_with_manifest(),
+            self.list_manifests(),
             list_all_markers(&*self.store)
         );
         let (mut tenants, (rooted, mut markers)) = match (rooted, markers) {
@@ -115,8 +118,8 @@ impl Poller {
             }
             (rooted, markers) => (tenants?, (rooted?, markers?)),
         };
-        tenants.retain(|tenant| !rooted.contains(tenant));
-        markers.retain(|tenant, _| rooted.contains(tenant));
+        tenants.retain(|tenant| !rooted.contains_key(tenant));
+        markers.retain(|tenant, _| rooted.contains_key(tenant));
         let mut failed = self.poll_tenants(&tenants, URGENT_TENANTS_AT_ONCE).await.failed_tenants;
         let mut metas = Vec::new();
         for tenant in &tenants {
@@ -145,14 +148,15 @@ impl Poller {
         Ok((metas, failed))
     }
 
-    async fn tenants_with_manifest(&self) -> Result<HashSet<TenantId>> {
+    /// Returns the tenants that have a manifest, each with its ETag. Cost: one request per thousand.
+    pub(super) async fn list_manifests(&self) -> Result<HashMap<TenantId, Option<String>>> {
         let folder = Path::parse(format!("{CATALOG_FOLDER}/roots")).expect("the path is valid");
         let manifests: Result<Vec<_>, _> = self.store.list(Some(&folder)).try_collect().await;
         let manifests =
             manifests.map_err(|e| Error::from(e).context(format!("listing {folder}")))?;
         Ok(manifests
-            .iter()
-            .filter_map(|it| TenantId::parse(it.location.filename()?).ok())
+            .into_iter()
+            .filter_map(|it| Some((TenantId::parse(it.location.filename()?).ok()?, it.e_tag)))
             .collect())
     }
 }

@@ -1,5 +1,7 @@
 //! Tests views of a tenant that has a manifest, and whose folder may be too large for one page.
 
+mod rules;
+
 use super::*;
 use crate::{
     manifest::{IndexSegment, RecentBlock, Totals, manifest_path},
