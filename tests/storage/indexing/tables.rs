@@ -3,6 +3,7 @@
 mod compared;
 mod deleted;
 mod refreshed;
+mod small_site;
 
 use std::{collections::BTreeMap, net::TcpListener, sync::Arc};
 

@@ -16,7 +16,7 @@ use skein_summary::{
     tables::{SpanBatch, SpanTableBuilder},
 };
 
-use super::SegmentMerge;
+use super::{SegmentMerge, tables::is_one_of_many};
 use crate::jobs::{
     JobLimits, computed,
     loading::load_all,
@@ -68,10 +68,9 @@ pub(super) async fn write(
             let all: Ranges = std::iter::once(0..block.meta.total_spans).collect();
             let rows =
                 all.without(&Ranges::from_iter(copied.remove(&block.serial).unwrap_or_default()));
-            if rows.is_empty()
-                || segment.dropped.contains(block.serial)
-                || !limits.tables.admit_to_span_table(&block.meta)
-            {
+            let is_admitted = limits.tables.admit_to_span_table(&block.meta)
+                || is_one_of_many(merge, &block.meta, &limits);
+            if rows.is_empty() || segment.dropped.contains(block.serial) || !is_admitted {
                 continue;
             }
             is_partial = spans >= limits.tables.backfill_spans_max;

@@ -120,9 +120,9 @@ impl Plan {
     ) -> Result<()> {
         let (segment, list) = &merge.inputs[input];
         let is_admitted = |block: &IndexedBlock| {
-            limits
-                .tables
-                .admit(&block.meta, block.is_patch && !is_lasting(block, &limits, now_unix_nano))
+            let is_lasting = is_lasting(block, &limits, now_unix_nano);
+            limits.tables.admit(&block.meta, block.is_patch && !is_lasting)
+                || is_lasting && is_one_of_many(merge, &block.meta, &limits)
         };
         if segment.totals.blocks == 0 || !list.blocks.iter().any(|block| is_admitted(block)) {
             return Ok(());
@@ -183,6 +183,19 @@ fn is_lasting(patch: &IndexedBlock, limits: &JobLimits, now_unix_nano: u64) -> b
     !is_small(meta.total_spans, crate::memory::of_block(meta), limits)
         && patch.longest_trace_nanos <= long_nanos
         && now_unix_nano.saturating_sub(meta.created_unix_nano) >= long_nanos
+}
+
+/// Returns true if a block will not grow any more, and its segment has enough spans for tables. With
+/// little memory no single block has enough, and a query would have to open all of them.
+pub(super) fn is_one_of_many(
+    merge: &SegmentMerge<'_>,
+    meta: &BlockMeta,
+    limits: &JobLimits,
+) -> bool {
+    let spans: u64 = merge.inputs.iter().map(|(segment, _)| segment.totals.spans).sum();
+    spans >= limits.tables.block_spans_min
+        && meta.downsampled.is_none()
+        && !is_small(meta.total_spans, crate::memory::of_block(meta), limits)
 }
 
 async fn count_blocks(
