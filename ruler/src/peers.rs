@@ -2,7 +2,8 @@
 //!
 //! Tenants are assigned by rendezvous hashing with bounded loads. All processes get the same result, and
 //! few tenants move when a process comes or goes. The assignment only spreads the load: the lease decides
-//! who evaluates.
+//! who evaluates. A process with too few leases requests them in its heartbeat, and their holders release
+//! them between two evaluations.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
