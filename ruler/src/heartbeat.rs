@@ -1,5 +1,5 @@
-//! The heartbeat of a process: one object that extends the leases of all its tenants, and has what their
-//! evaluations have changed since their states were saved. So a quiet tenant needs no requests of its own.
+//! The heartbeat of a process: one object that renews the leases of all its tenants. It also carries their
+//! latest evaluation times and alert values, so a tenant whose alerts do not change needs no writes of its own.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,33 +7,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::{alerts::Alert, evaluation::RuleState, state::Listing};
 
-/// What a process tells the others.
+/// The contents of a heartbeat object.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
-    /// The name and the id of the process, as in its leases.
+    /// The name of the process, which a restart does not change.
     pub(crate) name: String,
+    /// The id of the process, which is new after each start.
     pub(crate) run: String,
-    /// The process counts as dead from this time on.
+    /// The Unix second at which the heartbeat expires.
     pub(crate) until: u32,
-    /// The tenants that it can evaluate.
+    /// The tenants for which the process has rule files or holds the lease.
     pub(crate) tenants: BTreeMap<String, Interest>,
 }
 
-/// The relation of a process to a tenant.
+/// Whether a process holds a tenant's lease, or wants it.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Interest {
-    /// It takes the lease if this becomes free.
+    /// The process will take the lease when it becomes free.
     Waits,
-    /// It asks the holder for the lease.
+    /// The process asks the holder to release the lease.
     Requests,
+    /// The process holds the lease.
     Holds(Progress),
 }
 
-/// The times and values that are newer than a saved state.
+/// The evaluation times and alert values of a tenant that are newer than its saved state.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// The end of the lease that was saved with the state. The heartbeat extends only this one.
+    /// The lease expiry in the saved state. It identifies the save to which this progress belongs.
     pub(crate) saved_until: u32,
     rules: Vec<RuleProgress>,
 }
@@ -61,7 +63,7 @@ impl Progress {
         Self { saved_until, rules: listing.rules.iter().map(of_rule).collect() }
     }
 
-    /// Brings the listing that was saved up to date.
+    /// Updates a saved listing with the newer times and values.
     pub(crate) fn apply(&self, listing: &mut Listing) {
         if listing.rules.len() != self.rules.len() {
             return;
@@ -78,8 +80,8 @@ impl Progress {
         }
     }
 
-    /// Returns true if an evaluation has changed nothing that needs the state to be saved. A pending
-    /// alert does: if the heartbeat were lost, the time since the save would not count towards `for`.
+    /// Returns true if an evaluation has changed only times and values, so the state need not be saved.
+    /// A state with a pending alert is always saved, so that `for` keeps counting if the heartbeat is lost.
     pub(crate) fn covers(before: &RuleState, after: &RuleState) -> bool {
         let RuleState {
             rule,

@@ -1,8 +1,8 @@
 //! Writes the [`Heartbeat`] of this process to `@cluster/rules/@processes/`, and reads those of the others.
 //! The number of requests depends on the processes, not on the tenants.
 //!
-//! If the heartbeat cannot be written, or another process may not read it, each holder renews its lease by
-//! saving its state.
+//! If the heartbeat cannot be written, or some query-frontend does not read heartbeats, each lease is renewed
+//! by saving its tenant's state instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,15 +28,15 @@ use crate::{
     time::{self, Backoff},
 };
 
-/// While leases move, heartbeats are written and read this often.
+/// The seconds between writes and reads of heartbeats while leases change hands.
 const HURRIED: u32 = 2;
 
-/// What the roster means for the holder of a lease.
+/// Tells the holder of a lease whether the heartbeat renews it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Standing {
     /// The time to which the heartbeat has extended the lease.
     pub(crate) until: Option<u32>,
-    /// True if the holder may leave its lease and its progress to the heartbeat.
+    /// True if the heartbeat works, so the holder need not save just to renew its lease.
     pub(crate) is_covered: bool,
 }
 
@@ -45,17 +45,20 @@ struct Held {
     saved_until: u32,
     /// The saved listing, or one that differs from it only by its [`Progress`].
     listing: Arc<Listing>,
-    /// When the holder last showed that it works. The lease of one that hangs must end.
+    /// When the tenant's task last ran. If it hangs, the heartbeat stops renewing its lease.
     active_at: u32,
 }
 
-/// The contents of the next heartbeat, and the fate of the last.
+/// The data for this process's next heartbeat, and the result of the last write.
 #[derive(Default)]
 struct Own {
+    /// None for a tenant whose lease this process does not hold.
     tenants: BTreeMap<TenantId, Option<Held>>,
+    /// The tenants whose leases this process asks for.
     requests: BTreeSet<String>,
+    /// True if a rule was evaluated since the last write.
     has_progress: bool,
-    /// True if the tenants, or this process's interest in one, have changed.
+    /// True if a tenant was added or removed, or its [`Interest`] has changed, since the last write.
     has_news: bool,
     written: Option<Heartbeat>,
     writing: Backoff,
@@ -82,7 +85,7 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// `folder` is that of the leases, and `name` and `run` are as in these.
+    /// `folder` has the leases. `name` and `run` identify this process, as they do in its leases.
     pub(crate) fn new(
         store: Arc<dyn ObjectStore>,
         folder: Path,
@@ -100,7 +103,7 @@ impl Roster {
         time::now(&*self.clock)
     }
 
-    /// The name is not that of a tenant, so a listing of the leases skips it.
+    /// No tenant id begins with `@`, so a listing of the leases skips the heartbeat.
     fn path(&self) -> Path {
         self.folder.clone().join(format!("@{}", self.run))
     }
@@ -131,9 +134,9 @@ impl Roster {
         own.has_news |= own.tenants.remove(tenant).is_some();
     }
 
-    /// Notes that the holder of a lease works, and returns how the lease stands.
+    /// Notes that the tenant's task is alive, and returns whether the heartbeat renews its lease.
     pub(crate) fn standing(&self, tenant: &TenantId, saved_until: u32) -> Standing {
-        // If another process has taken the lease, only saving the state shows that.
+        // If another process also claims the lease, the holder must save to find out who has it.
         let (is_disputed, now) = (self.peers().is_held(tenant), self.now());
         let mut own = self.own.lock();
         if let Some(Some(held)) = own.tenants.get_mut(tenant) {
@@ -211,7 +214,7 @@ impl Roster {
                 self.leave().await;
                 continue;
             }
-            // The assignment of the tenants follows from the stored heartbeats, this one included.
+            // A changed heartbeat changes the assignment of tenants, so read all of them again soon.
             is_hurried |= self.write_if_due(is_idle()).await;
             is_hurried |= !self.own.lock().requests.is_empty();
             let (known, now) = (self.peers(), self.now());
@@ -238,17 +241,18 @@ impl Roster {
         }
     }
 
-    /// Asks for this process's share of the leases, and deletes the heartbeats of dead processes. It has
-    /// been reading heartbeats for `uptime`.
+    /// Asks for this process's share of the leases, and deletes the heartbeats of dead processes. `uptime`
+    /// is the time since this process first read the heartbeats.
     async fn follow(&self, peers: &Peers, uptime: u32) {
-        // A process that has just started delays its evaluations, and may not stay.
+        // A process that has just started asks for no leases: its first evaluations are delayed, and it
+        // may be in a crash loop.
         if !self.name.is_empty() && uptime >= self.interval() {
             let requests = peers.requests();
             let mut own = self.own.lock();
             own.has_news |= own.requests != requests;
             own.requests = requests;
         }
-        // By now, the successors have saved the progress of a dead process.
+        // After two lease durations, other processes have taken over the tenants of a dead one.
         if uptime >= 2 * self.seconds {
             let mut dead = self.stored.lock().await.clone();
             dead.retain(|_, (_, it)| it.until.saturating_add(2 * self.seconds) < peers.seen_at);
@@ -258,8 +262,8 @@ impl Roster {
         }
     }
 
-    /// Writes the heartbeat when all evaluations have ended, but at most four times per lease, and at
-    /// least twice. Returns true if it has written news.
+    /// Writes the heartbeat two to four times per lease duration, preferably when all evaluations have
+    /// ended, and sooner if its tenants have changed. Returns true if it has written such a change.
     async fn write_if_due(&self, is_idle: bool) -> bool {
         let now = self.now();
         let (heartbeat, has_news) = {

@@ -293,7 +293,8 @@ pub struct ValueLimits {
     pub bytes_max: Option<usize>,
 }
 
-/// The distinct values of one attribute, sorted by type and value.
+/// The distinct values of one attribute, sorted by type and value. A list that exceeds the request's limits
+/// is ranked instead, with frequent and recent values first, so that the caller can cut off its end.
 #[derive(Debug, Default)]
 pub struct TagValues {
     /// The values. Their `type` is `string`, `int`, `float`, `bool`, `duration` or `keyword`.

@@ -1,11 +1,11 @@
 //! Lets sorts, aggregations and repartitions spill to disk.
 //!
-//! A node of DataFusion spills when its pool refuses it. A pool that is really full would also refuse
-//! the scan below, which cannot spill. So each of these nodes has a pool of its own that refuses
-//! earlier, see [`Share`].
+//! A DataFusion operator spills when its memory pool denies an allocation. If that happened only when
+//! query memory is full, the scan below it would fail too, because a scan cannot spill. So each of these
+//! operators gets its own pool, which denies allocations earlier, see [`Share`].
 //!
-//! Only these nodes get files. A nested loop join of DataFusion would use them too, but then returns
-//! unmatched rows of a left join once per partition.
+//! No other operator may create spill files. DataFusion's nested loop join could, but a left join that
+//! spills returns its unmatched rows once per partition.
 
 use std::{
     collections::HashSet,
@@ -50,7 +50,7 @@ use super::{
 };
 use crate::{arrays::compacted, limits::spill_disk_of, scan::slices, widths::Repeats};
 
-/// A sort or an aggregation may always keep one part in this many of the memory.
+/// A sort or an aggregation may keep the memory limit divided by this number without spilling.
 const SHARE_PARTS: usize = 4;
 /// The same for the batches that wait in a repartition.
 const REPARTITION_SHARE_PARTS: usize = 16;
@@ -58,7 +58,8 @@ const REPARTITION_SHARE_PARTS: usize = 16;
 const FAN_IN: usize = 16;
 /// The fewest rows in a batch of a sort.
 const SORT_ROWS_MIN: usize = 64;
-/// A batch may grow by one part in this many of the memory when its shared texts are written out.
+/// Rows that share a string in memory each get a copy in a spill file. These copies may add the memory
+/// limit divided by this number to a batch.
 const REPEATED_PARTS: usize = 16;
 
 /// Decides when a partition of a node spills: if it holds more than its share, and more than half
@@ -91,7 +92,7 @@ impl Share {
             && self.pool.reserved().saturating_add(additional) > limit / 2
     }
 
-    /// Returns false if the disk takes no file. Then a node may use all memory that is left.
+    /// Returns false if the disk is full or read-only. Then a node may use all memory that is left.
     pub(crate) fn can_spill(&self) -> bool {
         self.disk.is_usable()
     }
@@ -107,12 +108,13 @@ pub(super) enum Kind {
         /// if it would fail otherwise.
         is_eager: bool,
         small: Option<SmallGroups>,
-        /// How many times each reserved byte counts.
+        /// The factor by which the node's reservations are multiplied, because it reserves too little.
         times: usize,
     },
 }
 
-/// The settings of an aggregation that continues one partition of another.
+/// The batch size of an aggregation whose input is one partition of another aggregation, and the number
+/// of partitions that share the memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SmallGroups {
     pub(super) rows: usize,
@@ -126,9 +128,9 @@ struct Input {
     rows: usize,
     /// The partitions that have read their last batch.
     ended: HashSet<usize>,
-    /// The bytes of texts that views share, and that a file has once per row.
+    /// The bytes by which the input grows in a spill file, where rows no longer share their strings.
     repeated_bytes: usize,
-    /// The most such bytes in one row.
+    /// The size of the widest row with shared strings.
     repeated_row_bytes: usize,
 }
 
@@ -140,7 +142,7 @@ pub(super) fn guard(
 ) -> Result<Plan> {
     let of_node = SharedState::new(|_| Input::default());
     let of_input = of_node.clone();
-    // Any other guard between this one and the node would take away its context.
+    // This guard must wrap the node directly. Another guard in between would replace its task context.
     let node = others(around(node, move |node, partition, context| {
         start(node, kind, partition, of_node.get(&context), context)
     }))?;
@@ -199,14 +201,14 @@ fn start(
     let own = own_context(&context, rows).with_runtime(Arc::new(runtime));
     let batches = node.execute(partition, Arc::new(own))?.map(move |batch| {
         let batch = batch.map_err(without_advice_of_datafusion)?;
-        // The views of a sorted batch refer to the texts of all others.
+        // The string views of a sorted batch would keep the buffers of all input batches alive.
         if kind == Kind::Sort { compacted_batch(&batch) } else { Ok(batch) }
     });
     Ok(Box::pin(RecordBatchStreamAdapter::new(node.schema(), batches)))
 }
 
-/// Returns the rows per batch with which a merge of [`FAN_IN`] files takes twice the share of a
-/// partition. DataFusion reserves four batches per file.
+/// Returns the batch size of a sort. DataFusion reserves four batches for each of the [`FAN_IN`] files
+/// that it merges, and these should take at most twice the share of a partition.
 fn sort_rows(node: &Plan, partitions: usize, context: &TaskContext) -> usize {
     let row_bytes: usize =
         node.schema().fields().iter().map(|it| least_width(it.data_type())).sum();
@@ -214,7 +216,7 @@ fn sort_rows(node: &Plan, partitions: usize, context: &TaskContext) -> usize {
     (share / (2 * FAN_IN) / row_bytes.max(1)).max(SORT_ROWS_MIN)
 }
 
-/// Notes what a node reads in `input`. A sort gets batches that hold only their own rows.
+/// Records the input of a node in `input`. The batches of a sort are also split and compacted.
 fn watched(
     mut batches: Batches,
     kind: Kind,
@@ -223,8 +225,8 @@ fn watched(
 ) -> Batches {
     let schema = batches.schema();
     if kind == Kind::Sort {
-        // DataFusion cuts a sorted batch to its batch size, and counts the texts with each piece. It
-        // has reserved enough for two.
+        // DataFusion splits each sorted batch by its batch size, and counts all string buffers again for
+        // each piece. Its reservation covers only two pieces.
         let rows = (2 * input.lock().rows).max(SORT_ROWS_MIN);
         let pieces = batches.map_ok(move |batch| {
             stream::iter(slices(Some(batch), rows).map(|piece| compacted_batch(&piece)))
@@ -253,8 +255,8 @@ fn watched(
     Box::pin(RecordBatchStreamAdapter::new(schema, batches.chain(end)))
 }
 
-/// If views of `column` share their texts, returns by how much it grows in a file, and the bytes of
-/// its widest row.
+/// If rows of `column` share their strings, returns how many bytes the column grows in a spill file,
+/// and the size of its widest row.
 fn repeated_bytes(column: &ArrayRef) -> Option<(usize, usize)> {
     if !Repeats::Views.can_be_wide(column.data_type()) {
         return None;
@@ -276,8 +278,8 @@ fn compacted_batch(batch: &RecordBatch) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new_with_options(batch.schema(), columns, &options)?)
 }
 
-/// Returns the plain refusal of a pool or of the disk. DataFusion wraps it in advice on settings that
-/// users cannot change, or in an I/O error.
+/// Unwraps an out-of-memory or disk error. DataFusion wraps it in an I/O error, or adds advice on settings
+/// that users cannot change.
 fn without_advice_of_datafusion(error: DataFusionError) -> DataFusionError {
     let of_disk =
         |io: &std::io::Error| Some(io.get_ref()?.downcast_ref::<Error>()?.message().to_owned());
@@ -306,12 +308,13 @@ struct SpillPool {
     partition: usize,
     input: Arc<Mutex<Input>>,
     has_spilled: AtomicBool,
-    /// The most bytes that waited to be spilled.
+    /// The largest reservation of spillable memory so far.
     peak: AtomicUsize,
 }
 
 impl SpillPool {
-    /// DataFusion writes out the texts of a batch without reserving them.
+    /// Returns true if spilling would itself take too much memory. DataFusion copies the shared strings
+    /// of a batch for each row, and reserves nothing for that.
     fn has_too_wide_rows(&self) -> bool {
         let input = self.input.lock();
         let bytes = input.repeated_bytes.min(input.rows * input.repeated_row_bytes);
@@ -328,11 +331,11 @@ impl SpillPool {
             return false;
         }
         if !reservation.consumer().can_spill() {
-            // This is a merge of a sort. One of batches in memory needs less than they took, but one
-            // of files takes all that it gets.
+            // This is the merge phase of a sort. Merging batches in memory needs no limit. A merge of files
+            // opens as many as memory allows, so limit it to what the sort has used before.
             return has_spilled && held.saturating_add(additional) > self.peak.load(Relaxed);
         }
-        // After its last batch, a node that has everything in memory no longer spills.
+        // A node that has read all its input without spilling is producing output, and cannot spill now.
         let is_returning = !has_spilled && self.input.lock().ended.contains(&self.partition);
         !is_returning && !self.has_too_wide_rows() && self.share.can_spill()
     }
