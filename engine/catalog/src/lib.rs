@@ -15,6 +15,7 @@
 //! | [`deletions`], [`kept`] | requests to delete or mask traces; single traces that are kept |
 //! | [`cancellation`], [`tombstones`] | cancels an open request; remembers the traces of a finished one |
 //! | [`checkpoint`], [`restore_lock`] | a state to go back to; how a restore changes the manifest |
+//! | [`restore_hold`] | how a restore holds back retention and purges |
 //! | [`accounting`] | compares the totals of lost segments with the stored blocks |
 //! | [`vacated`] | the blocks that long-running traces have left |
 //! | [`records`] | reads and writes small JSON objects |
@@ -56,6 +57,7 @@ mod recent;
 pub mod records;
 mod removal;
 pub mod replicas;
+pub mod restore_hold;
 pub mod restore_lock;
 pub mod segment;
 pub mod tempo;

@@ -5,7 +5,8 @@
 //! tenant's folder.
 //!
 //! The **trigger**, `@catalog/new/<tenant>/now`, asks the scheduler to index the tenant's blocks at
-//! once. `@catalog/new/<tenant>/deletion-<id>` names an open [deletion](crate::deletions).
+//! once. `@catalog/new/<tenant>/deletion-<id>` names an open [deletion](crate::deletions), and
+//! `@catalog/new/<tenant>/restore` is the [hold](crate::restore_hold) of a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +22,10 @@ use super::{
     listing::written_unix_nano,
     manifest::{CATALOG_FOLDER, catalog_path},
     removal::or_gone,
+    restore_hold,
 };
 
-const FOLDER: &str = "new";
+pub(super) const FOLDER: &str = "new";
 const TRIGGER_NAME: &str = "now";
 const DELETION_PREFIX: &str = "deletion-";
 
@@ -38,6 +40,8 @@ pub struct Markers {
     pub trigger_unix_nano: u64,
     /// The open deletions.
     pub deletions: BTreeSet<BlockId>,
+    /// True if the hold of a restore exists.
+    pub has_restore_hold: bool,
 }
 
 /// Returns the path of a block's marker.
@@ -134,6 +138,7 @@ async fn list(store: &dyn ObjectStore, folder: &Path) -> Result<BTreeMap<TenantI
                 (own.is_urgent, own.trigger_unix_nano) = (true, written_unix_nano(&object));
             }
             Marker::Deletion(deletion) => drop(own.deletions.insert(deletion)),
+            Marker::RestoreHold => own.has_restore_hold = true,
         }
     }
     Ok(all)
@@ -143,6 +148,7 @@ enum Marker {
     Block(BlockId),
     Trigger,
     Deletion(BlockId),
+    RestoreHold,
 }
 
 /// Returns None for an object that is no marker.
@@ -155,6 +161,7 @@ fn parse(object: &ObjectMeta) -> Option<(TenantId, Marker)> {
     let marker = match name.as_ref().strip_prefix(DELETION_PREFIX) {
         Some(deletion) => Marker::Deletion(id(deletion)?),
         None if name.as_ref() == TRIGGER_NAME => Marker::Trigger,
+        None if name.as_ref() == restore_hold::NAME => Marker::RestoreHold,
         None => Marker::Block(id(name.as_ref())?),
     };
     Some((TenantId::parse(tenant.as_ref()).ok()?, marker))

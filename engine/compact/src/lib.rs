@@ -23,6 +23,7 @@
 //! | `safeguards` | announces deletions, and holds back doubtful ones |
 //! | [`verify`] | verifies stored objects, for `skein verify` and the scrubber |
 //! | [`grace`] | keeps the files for a day when the settings retain less than before |
+//! | [`holds`] | decides what may be destroyed while something can be undone |
 //! | [`restore`] | brings back expired blocks, and merges a backup into the store |
 //! | [`recoverable`] | finds the invisible traces that a restore or a cancellation can bring back |
 //! | `repetition` | repeats finished deletions and masks |
@@ -41,6 +42,7 @@ mod backoff;
 pub mod cluster;
 pub mod export;
 pub mod grace;
+pub mod holds;
 pub mod ids;
 pub mod jobs;
 pub mod keep;

@@ -38,6 +38,8 @@ pub(super) struct Backlog {
     pub(super) deletions_age: Duration,
     /// The time that is left of the grace period.
     pub(super) grace_left: Duration,
+    /// The time since an unfinished restore has renewed its hold.
+    pub(super) restore_idle: Duration,
 }
 
 /// Counters and gauges of compaction and retention. The label `level` is the highest level among
@@ -62,6 +64,7 @@ pub struct CompactionMetrics {
     open_deletions: IntGaugeVec,
     deletions_age: IntGaugeVec,
     grace_left: IntGaugeVec,
+    restore_idle: IntGaugeVec,
     shown_tenants: TenantLabels,
     jobs: IntCounterVec,
     job_seconds: CounterVec,
@@ -149,6 +152,10 @@ impl CompactionMetrics {
             grace_left: by_tenant(
                 "skein_retention_grace_seconds",
                 "Time left to undo a retention reduction, in seconds; 0 outside a grace period",
+            )?,
+            restore_idle: by_tenant(
+                "skein_restore_idle_seconds",
+                "Time since an unfinished restore last renewed its hold, in seconds; 0 without a hold",
             )?,
             shown_tenants: TenantLabels::default(),
             jobs: registry.counters(
@@ -242,6 +249,7 @@ impl CompactionMetrics {
             (&self.open_deletions, backlog.open_deletions as u64),
             (&self.deletions_age, backlog.deletions_age.as_secs()),
             (&self.grace_left, backlog.grace_left.as_secs()),
+            (&self.restore_idle, backlog.restore_idle.as_secs()),
         ]
     }
 

@@ -9,6 +9,7 @@
 //! | `steps` | takes a step, with `traffic`, `growth`, `erasing`, `corruption`, `mishaps` and `restores` |
 //! | `world` | restarts the process, lets time pass, and runs the checks |
 //! | `model`, `checks` | what must be there and what must be gone; compares answers with that |
+//! | `holds` | asserts at each commit that nothing is destroyed while it can be undone |
 //! | `rollups` | compares random queries with and without rollup tables |
 //! | `process`, `store`, `time` | the simulated process, bucket and clock |
 //! | [`partitions`] | a separate simulation of several ingesters that cannot all reach each other |
@@ -22,6 +23,7 @@ mod checks;
 mod corruption;
 mod erasing;
 mod growth;
+mod holds;
 mod mishaps;
 mod model;
 pub mod partitions;
@@ -52,7 +54,7 @@ use tracing_subscriber::{
     fmt::{format::Writer, time::FormatTime},
 };
 
-pub use self::scripts::Script;
+pub use self::{holds::VIOLATION as HOLD_VIOLATION, scripts::Script};
 use self::{
     scenarios::Kind,
     steps::Step,
@@ -157,6 +159,15 @@ impl Run {
         })
     }
 
+    /// Works like [`play`](Self::play) with a scheduler that ignores all holds.
+    pub fn play_without_holds(self, script: Script) -> Result<(), String> {
+        self.simulate(|world| {
+            world.settings.rule = |_, _, _| true;
+            script.play(world);
+            assert_no_panic();
+        })
+    }
+
     fn simulate<T>(self, steps: impl FnOnce(&mut Simulation) -> T) -> Result<T, String> {
         record_panics();
         // Neighbouring seeds must not begin with similar numbers.
@@ -185,6 +196,9 @@ impl Run {
             report.objects_max = report.objects_max.max(world.bucket.state().objects.len());
         };
         let without = std::env::var("SKEIN_SIMULATION_WITHOUT").unwrap_or_default();
+        if without.split(',').any(|name| name == "Holds") {
+            world.settings.rule = |_, _, _| true;
+        }
         world.restart(0);
         for phase in 0.. {
             // Consecutive seeds and phases take turns, so that a few of them have every kind.

@@ -88,13 +88,13 @@ impl Simulation {
         let (store, clock, settings) =
             (self.bucket.reliable(), self.time.clone(), self.settings.compaction.clone());
         let time = (3 + self.random.below(40)) * SECOND;
-        let split_spans = self.settings.whole_spans_max;
+        let own = self.settings.clone();
         self.run(async |_| {
             let ((catalog, poller), (_stop, stop)) = (catalog_of(&store), watch::channel(false));
             let parts = SchedulerParts::single(store, catalog, poller, clock, settings).unwrap();
             compactor(
                 SchedulerParts { tenants: Arc::new(Overrides(overrides.into())), ..parts },
-                split_spans,
+                &own,
                 stop,
             );
             sleep(time).await;

@@ -16,6 +16,7 @@ use skein_compact::{
     CompactionMetrics, CompactionSettings, Processes, Scheduler, SchedulerParts, TenantCompaction,
     TenantCompactions, Worker,
     cluster::WorkerMetrics,
+    holds::Rule,
     jobs::{JobLimits, JobRunner, TableLimits},
 };
 use skein_engine::service::engine::{Engine, EngineSettings};
@@ -47,6 +48,8 @@ pub struct Settings {
     pub compaction: CompactionSettings,
     pub overrides: Arc<Overrides>,
     pub has_compactor: bool,
+    /// Decides what the scheduler may destroy.
+    pub rule: Rule,
     pub block_spans: usize,
     /// A split trace with more spans is oversized.
     pub whole_spans_max: u64,
@@ -172,7 +175,7 @@ impl Node {
                 processes: Arc::new(OwnCopies { ingester: ingester.clone(), filter, engine }),
                 ..SchedulerParts::single(store, catalog, poller, clock, compaction).unwrap()
             };
-            compactor(parts, settings.whole_spans_max, stop)
+            compactor(parts, settings, stop)
         });
         Self { reader, ingester, sink, scheduler, registry, ingesting, _stop }
     }
@@ -231,21 +234,17 @@ pub fn ingester(
     ClusterIngester::new(store.clone(), poller.clone(), clock.clone(), neighbours, holder, make)
 }
 
-pub fn compactor(
-    parts: SchedulerParts,
-    split_spans: u64,
-    stop: watch::Receiver<bool>,
-) -> Scheduler {
+pub fn compactor(parts: SchedulerParts, own: &Settings, stop: watch::Receiver<bool>) -> Scheduler {
     let SchedulerParts { store, catalog, clock, settings, metrics, .. } = parts.clone();
     // With the usual share, segments of a few spans would have no rollups.
     let limits = JobLimits {
-        split_spans,
+        split_spans: own.whole_spans_max,
         settled_spans: 3,
         rollup_fraction: 1e9,
         tables: TableLimits::ALWAYS,
         ..JobLimits::of(&settings)
     };
-    let (segments, scheduler) = (catalog.segments(&store), Scheduler::new(parts));
+    let (segments, scheduler) = (catalog.segments(&store), Scheduler::with_rule(parts, own.rule));
     let runner = JobRunner::new(store, catalog, clock, limits, metrics);
     let metrics = WorkerMetrics::new(&Registry::new()).unwrap();
     tokio::spawn(scheduler.clone().run(stop.clone()));

@@ -183,7 +183,7 @@ impl Simulation {
     }
 
     /// Runs `skein restore` until it is complete. It may be killed together with the process.
-    fn restore(&mut self, backup: Option<&Objects>, undo: Undo) -> Report {
+    pub fn restore(&mut self, backup: Option<&Objects>, undo: Undo) -> Report {
         if self.random.one_in(4) {
             self.bucket.state().kill_countdown = Some(self.random.below(40));
         }
@@ -209,7 +209,9 @@ impl Simulation {
             let mut killed = prepare(apart.copy_with(before), &apart);
             let plan = self.run(async |_| killed.plan().await).unwrap().unwrap();
             warns_of_estimates |= plan.estimated_segments > 0;
-            self.pass(11 * MINUTE);
+            // Its lock ends after ten minutes, and its hold stays.
+            let pause = self.random.pick(&[11 * MINUTE, 3 * HOUR]);
+            self.pass(pause);
         };
         self.note(format!("  {report:?}"));
         let is_all_outdated = report.outdated_blocks > 0 && report.blocks == 0;
@@ -223,6 +225,19 @@ impl Simulation {
         self.wait_until_quiet();
         self.disturb();
         report
+    }
+
+    /// Runs a restore from the store's own files that fails at its last write, and so leaves its hold.
+    pub fn interrupt_restore(&mut self) {
+        self.wait_until_quiet();
+        self.bucket.state().failing_requests =
+            Some(|it| it.starts_with("DELETE ") && it.ends_with("/restore"));
+        let (tenant, store, clock) = (self.tenant(), self.bucket.reliable(), self.time.clone());
+        let settings = self.settings.compaction.of_tenant(&tenant.policy.overrides(self.merges));
+        let mut restore =
+            Restore::new(store, None, clock, tenant.id.clone(), settings, Default::default());
+        self.run(async |_| restore.apply().await).unwrap().unwrap_err();
+        self.bucket.state().failing_requests = None;
     }
 
     /// Cancels the newest open request, unless it is too late.

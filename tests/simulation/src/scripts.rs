@@ -9,6 +9,7 @@ use skein_catalog::{
     restore_lock::{self, Journal},
     segment::segment_path,
 };
+use skein_compact::restore::Undo;
 use skein_proto::otlp::trace::v1::span::Link;
 use skein_spans::BlockId;
 
@@ -122,11 +123,19 @@ pub enum Script {
     MaskEndsInGracePeriod,
     /// The first block of an interrupted restore is downsampled before the restore is resumed.
     DownsampledBeforeResumedRestore,
+    /// Downsampling, expiry and a deletion become due between an interrupted restore and its end.
+    InterruptedRestore,
+    /// Like `InterruptedRestore`, but nobody resumes it.
+    AbandonedRestore,
+    /// Downsampling becomes due while a request can be cancelled, also across a restart.
+    DownsamplingDueBeforeCancellation,
+    /// Requests follow each other so closely that one can always be cancelled.
+    SeriesOfRequests,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 48] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -171,6 +180,10 @@ impl Script {
         Self::ArchivedSegmentOfPatchWithoutMeta,
         Self::MaskEndsInGracePeriod,
         Self::DownsampledBeforeResumedRestore,
+        Self::InterruptedRestore,
+        Self::AbandonedRestore,
+        Self::DownsamplingDueBeforeCancellation,
+        Self::SeriesOfRequests,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -204,6 +217,10 @@ impl Script {
                 take(world, &[send, hours(8), SendLate(Late::Any), Index, BackUp, PassRetention]);
                 take(world, &[ReplaceStore(Recovery::ResumedRestore), hours(2)]);
             }
+            Self::InterruptedRestore => hold_by_restore(world, true),
+            Self::AbandonedRestore => hold_by_restore(world, false),
+            Self::DownsamplingDueBeforeCancellation => hold_by_requests(world, true),
+            Self::SeriesOfRequests => hold_by_requests(world, false),
             Self::MoveWithErasures => {
                 take(
                     world,
@@ -466,6 +483,53 @@ impl Script {
 
 fn take(world: &mut Simulation, steps: &[Step]) {
     steps.iter().for_each(|&step| world.take(step));
+}
+
+fn hold_by_restore(world: &mut Simulation, is_resumed: bool) {
+    use Step::*;
+    const IDLE: &str = "skein_restore_idle_seconds";
+    let hours = |count| Pass(Nanos(count * HOUR));
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index, hours(40)]);
+    send_new_user(world);
+    world.take(Index);
+    let before = world.manifest().unwrap().totals().spans;
+    world.interrupt_restore();
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    take(world, &[hours(1), erase, hours(10), Kill(Nanos(0)), hours(10)]);
+    take(world, &[Send(Traffic::Mixed), Index]);
+    assert!(world.gauge(IDLE) >= 21 * 3_600, "no alert");
+    assert!(world.manifest().unwrap().totals().spans > before, "indexing has stopped");
+    assert!(!world.manifest().unwrap().counts_downsampled() && world.tenant().erased.is_empty());
+    if is_resumed {
+        world.restore(None, Undo::None);
+        assert_eq!(world.gauge(IDLE), 0);
+    }
+    take(world, &[hours(2); 5]);
+    assert!(world.manifest().unwrap().counts_downsampled() && world.tenant().erased.len() == 1);
+    assert!(world.gauge(IDLE) == 0 && !world.objects().keys().any(|it| it.ends_with("/restore")));
+}
+
+fn hold_by_requests(world: &mut Simulation, is_cancelled: bool) {
+    use Step::*;
+    let is_downsampled = |world: &Simulation| world.manifest().unwrap().counts_downsampled();
+    let erase_another = |world: &mut Simulation| {
+        send_new_user(world);
+        let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+        take(world, &[erase, Pass(Nanos(20 * MINUTE)), Pass(Nanos(20 * MINUTE))]);
+    };
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index]);
+    world.take(Pass(Nanos(2 * DAY - 30 * MINUTE)));
+    erase_another(world);
+    if is_cancelled {
+        take(world, &[Kill(Nanos(0)), Pass(Nanos(MINUTE))]);
+        assert!(!is_downsampled(world));
+        take(world, &[Cancel, Pass(Nanos(10 * MINUTE)), Pass(Nanos(10 * MINUTE))]);
+        assert!(world.reached.contains_key(&Situation::RequestUndone));
+    } else {
+        (0..3).for_each(|_| erase_another(world));
+    }
+    world.wait_until_quiet();
+    assert!(is_downsampled(world), "retention is still held back");
 }
 
 /// Sends a span of the open deletion again and again, whenever the scheduler works.

@@ -27,7 +27,10 @@ use parking_lot::{Mutex, MutexGuard};
 use skein_testkit::random::Random;
 use tokio::sync::Notify;
 
-use crate::time::{MINUTE, SECOND, Time, shown, sleep};
+use crate::{
+    holds,
+    time::{MINUTE, SECOND, Time, shown, sleep},
+};
 
 /// The text of every injected error.
 pub const INJECTED: &str = "injected failure";
@@ -326,8 +329,9 @@ impl ObjectStore for Store {
                     let (path, source) = (path.to_string(), "the object has changed".into());
                     return Err(Error::Precondition { path, source });
                 }
-                _ => objects.insert(path.to_string(), Object { bytes, written_unix_nano, tag }),
-            };
+                _ => holds::check_write(objects, path.as_ref(), &bytes, &self.bucket.time),
+            }
+            objects.insert(path.to_string(), Object { bytes, written_unix_nano, tag });
             Ok(PutResult { e_tag: Some(tag.to_string()), version: None })
         };
         self.send(request, put).await
@@ -386,7 +390,10 @@ impl ObjectStore for Store {
         let delete = move |path: Path| {
             let store = store.clone();
             async move {
-                let remove = |objects: &mut Objects, _, _| Ok(objects.remove(path.as_ref()));
+                let remove = |objects: &mut Objects, _, _| {
+                    holds::check_delete(objects, path.as_ref(), &store.bucket.time);
+                    Ok(objects.remove(path.as_ref()))
+                };
                 store.send(format!("DELETE {path}"), remove).await?;
                 Ok(path)
             }
@@ -403,7 +410,8 @@ impl ObjectStore for Store {
         let prefix = directory(prefix);
         let list = |all: &mut Objects, _, _| {
             let (mut directories, mut objects) = (BTreeSet::new(), Vec::new());
-            for (path, object) in all.iter().filter(|it| it.0.starts_with(&prefix)) {
+            let below = all.range(prefix.clone()..).take_while(|it| it.0.starts_with(&prefix));
+            for (path, object) in below {
                 match path[prefix.len()..].find('/') {
                     Some(end) => _ = directories.insert(&path[..prefix.len() + end]),
                     None => objects.push(described(path, object)),

@@ -11,7 +11,7 @@ use futures::executor::block_on;
 use object_store::ObjectStore;
 use skein_base::tenant::TenantId;
 use skein_catalog::manifest::Manifest;
-use skein_compact::CompactionSettings;
+use skein_compact::{CompactionSettings, holds::may_destroy};
 use skein_source::{live::LiveSpans, split::WHOLE_TRACE_SPANS_MAX};
 use skein_testkit::{random::Random, sources::TestLive};
 
@@ -69,6 +69,7 @@ impl Simulation {
             },
             overrides: Arc::default(),
             has_compactor: true,
+            rule: may_destroy,
             block_spans: random.pick(&[12, 100_000, 100_000]),
             whole_spans_max: WHOLE_TRACE_SPANS_MAX,
             is_store_slow: !random.one_in(3),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_simulation::{Report, Run, Script, Situation};
+use skein_simulation::{HOLD_VIOLATION, Report, Run, Script, Situation};
 use skein_testkit::{
     effort::{sample_or_all, scaled},
     random::number_in,
@@ -113,6 +113,15 @@ fn scripts_keep_to_the_model() {
     let batches = Script::ALL.chunks(SEEDS_AT_ONCE).flat_map(|scripts| concurrently(scripts, play));
     let violations: Vec<String> = batches.flatten().collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn a_scheduler_that_ignores_holds_is_a_violation() {
+    for script in [Script::InterruptedRestore, Script::DownsamplingDueBeforeCancellation] {
+        let run = Run { seed: 0, days: 0, records_requests: false };
+        let violation = run.play_without_holds(script).unwrap_err();
+        assert!(violation.contains(HOLD_VIOLATION), "{script:?}: {violation}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! | step | why here |
 //! |---|---|
+//! | 0. the [hold](skein_catalog::restore_hold), until the end | nothing that the plan rests on may be destroyed |
 //! | 1. kept traces, receipts, open requests | they must be in force before their blocks appear |
 //! | 2. repairs in place | later steps may read these blocks |
 //! | 3. copies, newest first | they take long, so compaction goes on meanwhile |
@@ -28,11 +29,15 @@ use skein_catalog::{
     meta::{read_meta, write_meta},
     ranges::Ranges,
     records,
+    restore_hold::{self, RENEWAL},
     restore_lock::{self, Journal, LOCK_TIME},
     tombstones,
 };
 use skein_spans::BlockId;
-use tokio::sync::mpsc;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 
 use super::{
     BLOCKS_AT_ONCE, Context, Report, Side, State,
@@ -53,14 +58,36 @@ const BATCH_BLOCKS: usize = 256;
 
 /// Plans and restores. Errors: see [`Restore::plan`](super::Restore::plan).
 pub(super) async fn run(context: &Context, state: &mut State) -> Result<Report> {
-    let result = attempts(context, state).await;
-    let may_resume = result.is_err() && context.cancelled.is_none();
-    if may_resume {
-        state.staging.resumption.save(context).await;
+    if context.cancelled.is_some() {
+        // The scheduler itself rolls back, and takes no other step meanwhile.
+        let result = attempts(context, state).await;
+        state.staging.discard(context, false).await;
+        return result;
     }
-    state.staging.discard(context, may_resume).await;
+    let (store, tenant) = (&*context.store, &context.tenant);
+    let is_resumed = restore_hold::read(store, tenant).await?.is_some();
+    restore_hold::write(store, tenant, context.now()).await?;
+    let (running, mut ended) = oneshot::channel::<()>();
+    let renewing = async {
+        while timeout(RENEWAL, &mut ended).await.is_err() {
+            if let Err(error) = restore_hold::write(store, tenant, context.now()).await {
+                tracing::warn!(%tenant, %error, "failed to renew the hold of a restore");
+            }
+        }
+    };
+    let work = attempts(context, state).inspect(|_| drop(running));
+    let (result, ()) = futures::join!(work, renewing);
+    if result.is_err() {
+        state.staging.resumption.save(context).await;
+        // A restore that fails before its first change leaves nothing to resume.
+        if !is_resumed && !state.has_planned {
+            drop(restore_hold::delete(store, tenant).await);
+        }
+    }
+    state.staging.discard(context, result.is_err()).await;
     let report = result?;
     state.staging.resumption.delete(context).await?;
+    restore_hold::delete(store, tenant).await?;
     Ok(report)
 }
 
@@ -75,6 +102,7 @@ async fn attempts(context: &Context, state: &mut State) -> Result<Report> {
         // An earlier restore may have been killed.
         restore_lock::complete(store, tenant, None).await?;
         let first = plan(context, state).await?;
+        state.has_planned = true;
         let (deleted, corrupt) = (state.verdicts.deleted.len(), state.verdicts.corrupt_in_source());
         write_records(context, &first).await?;
         let Report { kept_traces, requests, cancelled, warnings, .. } = first.report.clone();

@@ -211,6 +211,8 @@ struct State {
     staging: Staging,
     /// True after the store was verified, and the records of earlier restores were read.
     has_checked_target: bool,
+    /// True once a plan is being carried out.
+    has_planned: bool,
     /// The backup as this attempt has found it.
     backup: Option<Arc<Inventory>>,
     /// The changes that have taken effect so far.

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skein_base::error::Result;
+use skein_base::{clock::nanos, error::Result};
 use skein_catalog::{
     BlockMeta,
     cancellation::{self, Decision},
@@ -22,7 +22,10 @@ use super::{
     offer::Attempts,
     pass::Pass,
 };
-use crate::jobs::{Outcome, Work};
+use crate::{
+    holds::Destruction,
+    jobs::{Outcome, Work},
+};
 
 /// The open deletions of a tenant.
 #[derive(Debug, Default)]
@@ -30,6 +33,10 @@ pub(super) struct Deletions {
     erasures: BTreeMap<BlockId, Erasure>,
     /// The requests that cannot be read, each with the time of the first attempt.
     unread: BTreeMap<BlockId, u64>,
+    /// True from seeing the marker of a new request until the requests are read.
+    has_new: bool,
+    /// The time since which there has always been a request that can be cancelled.
+    cancellable_since_unix_nano: Option<u64>,
 }
 
 impl Deletions {
@@ -51,6 +58,25 @@ impl Deletions {
         let requested = self.erasures.values().map(|it| it.deletion.receipt.requested_unix_nano);
         let oldest = requested.chain(self.unread.values().copied()).min();
         Duration::from_nanos(oldest.map_or(0, |oldest| now_unix_nano.saturating_sub(oldest)))
+    }
+
+    /// Updates the hold of the requests that can be cancelled. One request usually ends its hold after
+    /// the deletion wait, and a series of them gets twice that time.
+    pub(super) fn hold_retention(&mut self, pass: &Pass<'_>, markers: Option<&Markers>) {
+        let (now, since) = (pass.now(), &mut self.cancellable_since_unix_nano);
+        let taken = self.erasures.values().filter_map(|it| match &it.window {
+            Window::Unknown => Some(now),
+            Window::Open(it) | Window::Cancelled(it) => Some(it.taken_unix_nano.min(now)),
+            Window::Closed => None,
+        });
+        // After a restart, a request that is not read yet may already have a checkpoint.
+        if let Some(markers) = markers {
+            self.has_new = markers.deletions.iter().any(|id| !self.erasures.contains_key(id));
+        }
+        let unknown = (self.has_new || !self.unread.is_empty()).then_some(now);
+        *since = taken.chain(unknown).min().map(|oldest| oldest.min(since.unwrap_or(now)));
+        let longest = nanos(pass.deletion_wait()).saturating_mul(2);
+        pass.holds.lock().cancellable_until_unix_nano = since.map(|it| it.saturating_add(longest));
     }
 
     /// Returns true if a deletion waits for the indexing job or the rewrite of this block.
@@ -102,10 +128,13 @@ impl Deletions {
         }
         // A rollback makes the other requests begin again, so it comes before their steps.
         let mut ids = self.known_ids();
+        let may_advance = !ids.is_empty() && pass.may_commit(Destruction::Purge).await?;
         ids.sort_by_key(|id| self.erasures[id].window.is_in_force());
         for id in ids {
             let Some(mut erasure) = self.erasures.remove(&id) else { continue };
-            result = result.and(erasure.advance(pass, catalog, grace, attempts).await);
+            if may_advance {
+                result = result.and(erasure.advance(pass, catalog, grace, attempts).await);
+            }
             if let Window::Cancelled(checkpoint) = erasure.window.clone() {
                 match roll_back(pass, catalog, &mut erasure, checkpoint, &mut self.erasures).await {
                     Ok(()) => {
@@ -126,7 +155,8 @@ impl Deletions {
     /// Reads the requests that are new, and forgets those that another scheduler has finished.
     async fn learn_deletions(&mut self, pass: &Pass<'_>, open: &[BlockId]) -> Result<()> {
         let (now, mut result) = (pass.now(), Ok(()));
-        let Self { erasures, unread } = self;
+        let Self { erasures, unread, has_new, .. } = self;
+        *has_new = false;
         erasures.retain(|id, _| open.contains(id));
         let unread_before = std::mem::take(unread);
         for &id in open {
@@ -182,8 +212,10 @@ impl Deletions {
             // A grace period binds every process, whichever has begun it.
             grace.read_again(pass).await?;
         }
+        pass.holds.lock().keeps_files = grace.keeps_files();
+        let may_remove = !due.is_empty() && pass.may_commit(Destruction::Removal).await?;
         let open = pass.shared.open_deletions.lock().as_ref().map(|all| all.get(pass.id).cloned());
-        let Some(open) = open.filter(|_| !grace.keeps_files()) else {
+        let Some(open) = open.filter(|_| may_remove) else {
             return Ok(Vec::new());
         };
         for id in open.unwrap_or_default() {

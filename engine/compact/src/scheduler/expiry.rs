@@ -21,12 +21,14 @@ use super::{
     catalog::TenantCatalog,
     grace_period::GracePeriod,
     kept_traces::KeptTraces,
+    manifests::only_manifest,
     pass::Pass,
     plan,
     removals::dead_with_markers,
     stages::{self, Aging, Downsampling, blocks_among, has_only_kept},
 };
 use crate::{
+    holds::Destruction,
     jobs::Applied,
     retention::{self, Step, has_outlived, is_expired},
 };
@@ -92,7 +94,8 @@ impl Expiry {
     /// Returns the downsampling jobs that are due, the oldest segment first.
     pub(super) fn downsamplings(&self, pass: &Pass<'_>) -> Vec<Downsampling> {
         let (view, kept, none) = (pass.view(), &self.kept, Ranges::default());
-        let Some(manifest) = view.manifest.as_deref().filter(|_| pass.may_expire) else {
+        let may_downsample = pass.may_expire && pass.may_destroy(Destruction::Retention);
+        let Some(manifest) = view.manifest.as_deref().filter(|_| may_downsample) else {
             return Vec::new();
         };
         let (settings, now_unix_nano) = (&pass.settings, pass.now());
@@ -121,7 +124,9 @@ impl Expiry {
     /// Returns true if an unindexed block is to be marked instead of indexed.
     pub(super) fn has_expired(&self, pass: &Pass<'_>, block: &BlockMeta) -> bool {
         let now = pass.now();
-        is_expired(block, now, &pass.settings) && !self.kept.may_have_any(now)
+        is_expired(block, now, &pass.settings)
+            && !self.kept.may_have_any(now)
+            && pass.may_destroy(Destruction::Retention)
     }
 
     /// Returns the arrival after which no trace was downsampled or has expired.
@@ -169,8 +174,19 @@ impl Expiry {
         let view = pass.view();
         self.expired = HashSet::new();
         let mut expired = Expired::default();
-        if pass.may_expire {
+        let mut is_held = !pass.may_destroy(Destruction::Retention);
+        if pass.may_expire && !is_held {
             expired = self.find_expired(pass, grace).await?;
+        }
+        let has_rules = !pass.settings.keep.is_empty();
+        let changes_segments = view.manifest.as_deref().is_some_and(|known| {
+            expired.taken_from(known.clone(), &self.kept, has_rules).manifest != *known
+        });
+        if changes_segments || !expired.unindexed.is_empty() {
+            is_held = !pass.may_commit(Destruction::Retention).await?;
+        }
+        if is_held {
+            expired = Expired::default();
         }
         let mut ignored = Vec::new();
         if let Some(markers) = markers {
@@ -183,13 +199,16 @@ impl Expiry {
         }
         let mut result = Ok(());
         if let Some(known) = &view.manifest {
-            let (clock, has_rules) = (&pass.parts.clock, !pass.settings.keep.is_empty());
             let change = |manifest: Manifest| {
-                let mut next = expired.taken_from(manifest, &self.kept, has_rules);
-                next.manifest.add_recent(&ignored, clock.now_unix_nano());
+                let mut next = if is_held {
+                    only_manifest(manifest)
+                } else {
+                    expired.taken_from(manifest, &self.kept, has_rules)
+                };
+                next.manifest.add_recent(&ignored, pass.now());
                 next
             };
-            if change((**known).clone()).manifest != **known {
+            if changes_segments && !is_held || ignored.iter().any(|&id| !known.is_recent(id)) {
                 // If the segments have changed, so may the expired blocks. The next pass finds out.
                 let changed = |manifest: Manifest| {
                     (manifest.segments == known.segments).then(|| change(manifest))

@@ -273,7 +273,9 @@ impl GracePeriod {
         let now = pass.now();
         // A clock that was wrong at the change must not prolong the period.
         grace.since_unix_nano = grace.since_unix_nano.min(now);
-        if pass.may_expire && now - grace.since_unix_nano >= nanos(GRACE_PERIOD) {
+        // An unfinished restore needs the checkpoint.
+        let may_end = pass.may_expire && pass.restore_idle().is_none();
+        if may_end && now - grace.since_unix_nano >= nanos(GRACE_PERIOD) {
             return Some("a day has passed");
         }
         if (pass.parts.is_disk_full)() {

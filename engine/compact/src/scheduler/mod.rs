@@ -128,6 +128,7 @@ use crate::{
     Processes, Progress, TenantCompaction, TenantCompactions,
     cluster::{ClusterParts, SchedulerMetrics, election::Term},
     grace,
+    holds::{Rule, may_destroy},
     jobs::{JobLimits, JobRunner},
     retention::RetentionReport,
     safeguards::Safeguards,
@@ -255,6 +256,7 @@ pub struct Scheduler(Arc<Shared>);
 /// The state that all passes share. No two of its locks are held at the same time.
 struct Shared {
     parts: SchedulerParts,
+    rule: Rule,
     started_unix_nano: u64,
     cleaned_up_unix_nano: Mutex<Option<u64>>,
     board: Mutex<Board>,
@@ -335,6 +337,11 @@ impl Tenants {
 impl Scheduler {
     /// Makes a scheduler that does not run yet.
     pub fn new(parts: SchedulerParts) -> Self {
+        Self::with_rule(parts, may_destroy)
+    }
+
+    /// Replaces [`may_destroy`], so that a test can show what it prevents.
+    pub fn with_rule(parts: SchedulerParts, rule: Rule) -> Self {
         let is_single = parts.cluster.is_none();
         Self(Arc::new(Shared {
             started_unix_nano: parts.clock.now_unix_nano(),
@@ -355,6 +362,7 @@ impl Scheduler {
             job_planned: Notify::new(),
             broadcast_wanted: Notify::new(),
             trigger_ended: Notify::new(),
+            rule,
             parts,
         }))
     }

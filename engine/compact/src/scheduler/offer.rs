@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     backoff::{self, Backoff, Retry},
+    holds::Destruction,
     jobs::{Work, has_work_without_blocks, next_cleaning},
     metrics::Backlog,
     retention::has_outlived,
@@ -157,7 +158,9 @@ impl Planner<'_> {
         let cleaning = manifest.and_then(|manifest| next_cleaning(manifest, &deletions));
         // A segment merge of a clean segment with another one would have to be cleaned again.
         let must_be_clean_of = if cleaning.is_some() { &deletions[..] } else { &[] };
-        let mut cleaning = cleaning.filter(|work| attempts.room(Kind::of(work), now).is_some());
+        let mut cleaning = cleaning.filter(|work| {
+            attempts.room(Kind::of(work), now).is_some() && pass.may_destroy(Destruction::Purge)
+        });
         if let Some(Work::Purge { block_bytes_max, .. }) = &mut cleaning {
             *block_bytes_max = stages::block_bytes_max(&pass.settings);
         }
@@ -346,6 +349,7 @@ impl Planner<'_> {
             open_deletions: tenant.deletions.len(),
             deletions_age: tenant.deletions.age(now),
             grace_left: tenant.grace.left(now),
+            restore_idle: pass.restore_idle().unwrap_or_default(),
         };
         pass.parts.metrics.set_backlog(pass.id, Some(backlog));
         due

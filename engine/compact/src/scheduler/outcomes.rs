@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     Progress, comma_separated,
+    holds::Destruction,
     jobs::{Job, Outcome, Work},
     merger::discard,
 };
@@ -174,7 +175,8 @@ impl Outcomes<'_> {
         Ok(Ending::Applied)
     }
 
-    /// Returns false for a downsampling job that the rules or the single kept traces no longer ask for.
+    /// Returns false for a job that a hold forbids, and for a downsampling job that the rules or the
+    /// single kept traces no longer ask for.
     async fn is_still_due(
         &mut self,
         pass: &Pass<'_>,
@@ -182,12 +184,13 @@ impl Outcomes<'_> {
         outcome: &Outcome,
     ) -> Result<bool> {
         let Work::Downsample { segment, stage_nanos, rules, .. } = &job.work else {
-            return Ok(true);
+            let is_purge = matches!(Kind::of(&job.work), Kind::Purge | Kind::Clean);
+            return Ok(!is_purge || pass.may_commit(Destruction::Purge).await?);
         };
         let is_due = self.expiry.downsamplings(pass).iter().any(|due| {
             due.segment == *segment && due.stage_nanos == *stage_nanos && due.rules == *rules
         });
-        if !is_due {
+        if !is_due || !pass.may_commit(Destruction::Retention).await? {
             return Ok(false);
         }
         let version = self.expiry.kept.read(pass).await?.version;

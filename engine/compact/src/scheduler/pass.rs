@@ -5,13 +5,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use object_store::ObjectStore;
+use parking_lot::Mutex;
 use skein_base::{clock::nanos, error::Result, tenant::TenantId};
-use skein_catalog::{TenantBlocks, markers::Markers, segment::IndexSegments};
+use skein_catalog::{TenantBlocks, markers::Markers, restore_hold, segment::IndexSegments};
 use skein_spans::BlockId;
 
 use super::{SchedulerParts, Shared};
 use crate::{
     CompactionSettings,
+    holds::{Destruction, Holds},
     retention::{self, Step},
 };
 
@@ -27,6 +29,8 @@ pub(super) struct Pass<'a> {
     pub(super) may_merge: bool,
     /// False after the clock has jumped ahead, and while a deletion request is corrupt.
     pub(super) may_expire: bool,
+    /// The holds as far as this pass knows them.
+    pub(super) holds: Mutex<Holds>,
 }
 
 impl<'a> Pass<'a> {
@@ -35,7 +39,41 @@ impl<'a> Pass<'a> {
         let own = parts.tenants.compaction(id);
         let (settings, may_merge) = (parts.settings.of_tenant(&own), !own.compaction_disabled);
         let may_expire = shared.safeguards.lock().may_expire(shared.now());
-        Self { shared, parts, store: &*parts.store, id, settings, may_merge, may_expire }
+        let (store, holds) = (&*parts.store, Mutex::default());
+        Self { shared, parts, store, id, settings, may_merge, may_expire, holds }
+    }
+
+    /// Returns true if no known hold forbids `step`. This suffices to plan it.
+    pub(super) fn may_destroy(&self, step: Destruction) -> bool {
+        let (holds, now) = (*self.holds.lock(), self.now());
+        let allows = |is_disk_full| (self.shared.rule)(&Holds { is_disk_full, ..holds }, step, now);
+        // Most passes have no hold, and need not ask the disk.
+        allows(false) || allows((self.parts.is_disk_full)())
+    }
+
+    /// Returns true if `step` may be taken now. A restore may have begun since the cycle has, so this
+    /// costs a request. Errors: those of the store.
+    pub(super) async fn may_commit(&self, step: Destruction) -> Result<bool> {
+        if self.may_destroy(step) {
+            self.read_restore_hold().await?;
+        }
+        Ok(self.may_destroy(step))
+    }
+
+    /// Reads the hold of a restore, and deletes it if it has ended. Errors: those of the store.
+    pub(super) async fn read_restore_hold(&self) -> Result<()> {
+        let renewed = restore_hold::read(self.store, self.id).await?;
+        self.holds.lock().restore_unix_nano = renewed;
+        if renewed.is_some() && self.restore_idle().is_none() {
+            restore_hold::delete(self.store, self.id).await?;
+            tracing::warn!(tenant = %self.id, "a restore was not resumed within a day, so retention and deletions continue");
+        }
+        Ok(())
+    }
+
+    /// See [`Holds::restore_idle`].
+    pub(super) fn restore_idle(&self) -> Option<Duration> {
+        self.holds.lock().restore_idle(self.now())
     }
 
     pub(super) fn now(&self) -> u64 {

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     CompactionSettings,
+    holds::Destruction,
     retention::{self, Step, is_past},
 };
 
@@ -87,7 +88,10 @@ impl Removals<'_> {
         if self.catalog.manifests.has_all_metas(pass) {
             let abandoned =
                 pass.shared.safeguards.lock().abandoned(pass.id, &view, pass.now(), &settings);
-            steps.extend(abandoned.into_iter().map(Step::DeleteUnfinished));
+            // The copies of a restore have no metas yet.
+            if !abandoned.is_empty() && pass.may_commit(Destruction::Purge).await? {
+                steps.extend(abandoned.into_iter().map(Step::DeleteUnfinished));
+            }
         }
         // Each round makes the blocks deletable that replace those of this round.
         let mut tried = HashSet::new();

@@ -26,6 +26,7 @@ use super::{
 use crate::{
     TenantCompaction,
     backoff::{self, Retry},
+    holds::Holds,
     jobs::Work,
     trigger,
 };
@@ -43,6 +44,8 @@ pub(super) struct Tenant {
     pub(super) deletions: Deletions,
     pub(super) barrier: Barrier,
     pub(super) attempts: Attempts,
+    /// The holds at the end of the last pass.
+    holds: Holds,
     /// The blocks that were unindexed when the trigger was seen. None without a trigger.
     pub(super) triggered: Option<HashSet<BlockId>>,
     /// The [`Markers::trigger_unix_nano`] of the last cycle.
@@ -77,6 +80,7 @@ impl Tenant {
     /// of its steps, and also returns the first one.
     pub(super) async fn run(&mut self, mut pass: Pass<'_>, markers: Option<Markers>) -> Result<()> {
         self.catalog.manifests.is_fresh = false;
+        *pass.holds.get_mut() = self.holds;
         if self.catalog.audit.begin(&pass, &mut self.catalog.metas.losses).await {
             self.catalog.manifests.doubt();
         }
@@ -87,6 +91,7 @@ impl Tenant {
         let due = Planner { pass: &pass, tenant: self }.show();
         self.attempts.log_progress(&pass, due);
         self.catalog.remember_manifest(&pass);
+        self.holds = pass.holds.into_inner();
         result
     }
 
@@ -96,7 +101,13 @@ impl Tenant {
             // A trigger stays while a step fails, and the operator writes it again after the repair.
             let before = std::mem::replace(&mut self.trigger_unix_nano, markers.trigger_unix_nano);
             self.triggered.take_if(|_| !markers.is_urgent || markers.trigger_unix_nano > before);
+            pass.holds.get_mut().restore_unix_nano.take_if(|_| !markers.has_restore_hold);
+            // After a failure, each destructive step still reads the hold for itself.
+            if markers.has_restore_hold {
+                _ = pass.read_restore_hold().await;
+            }
         }
+        self.deletions.hold_retention(pass, markers);
         self.grace.is_outdated |= pass.shared.retention_records.lock().changed.remove(pass.id);
         let is_new_trigger = markers.is_some_and(|it| it.is_urgent) && self.triggered.is_none();
         if is_new_trigger {
@@ -172,6 +183,7 @@ impl Tenant {
         if !self.waits(pass, Step::Erasing) {
             let Self { catalog, attempts, deletions, grace, .. } = &mut *self;
             erasing = deletions.erase(pass, catalog, grace, attempts, markers).await;
+            deletions.hold_retention(pass, None);
             self.expiry.kept.follow_reconciliations(self.catalog.reconciliations);
             erasing = self.note(pass, Step::Erasing, erasing);
         }
