@@ -454,11 +454,13 @@ fn blocks_that_retention_has_removed_rightly_stay_away() {
         let saved = world.clone().with_store(without_catalog.clone());
         delete_all(&without_catalog, saved.objects("@catalog/").await.into_keys()).await;
         world.own.block_retention = 30 * DAY;
-        for backup in [backup, without_catalog] {
+        // Only the manifest of the backup proves that all downsampled spans are back.
+        for (backup, is_exact) in [(backup, true), (without_catalog, false)] {
             let world = world.fork(false);
             let early = RestoreOptions { seconds: Some(0..10), ..Default::default() };
             assert_eq!(restore_with(&world, Some(&backup), early).await.unwrap().source_blocks, 0);
-            assert_eq!(restore(&world, Some(&backup), Undo::None).await.estimated_segments, 0);
+            let report = restore(&world, Some(&backup), Undo::None).await;
+            assert_eq!(report.estimated_segments == 0, is_exact);
             assert_stays(&world, &world.start(), &whole).await;
             assert!(
                 world

@@ -85,8 +85,6 @@ pub(super) struct Erasures {
     pub(super) to_repeat: Vec<Deletion>,
     /// The receipts of the backup that the store lacks, with their hashes.
     pub(super) receipts: Vec<(Deletion, Listed)>,
-    /// All requests of both stores.
-    pub(super) known: BTreeSet<BlockId>,
     /// True if a span may exist both masked and unmasked. Then the two are no harmless copies.
     pub(super) has_masks: bool,
     /// False if the source's manifest describes spans that must not come back as they are.
@@ -103,20 +101,6 @@ struct Found {
 }
 
 impl Erasures {
-    /// Returns the rows of a block that the undone requests may have deleted.
-    pub(super) fn undeleted_rows(&self, source: &SourceRef) -> Ranges {
-        let (mut traces, mut ids) = (Traces::of(source), BTreeSet::new());
-        for (request, (_, listed)) in self.undone.iter().zip(&self.undone_traces) {
-            if request.action == Action::Delete {
-                ids.extend(
-                    traces.among(listed).unwrap_or_else(|| traces.ids.iter().copied().collect()),
-                );
-            }
-        }
-        let rows = ids.into_iter().filter_map(|id| source.traces().rows_of(id));
-        rows.map(|rows| rows.start as u64..rows.end as u64).collect()
-    }
-
     /// `checkpoint_unix_nano` is the time of the source's manifest if there is no backup. Errors:
     /// those of the stores; `Data` for a corrupt open request; `Invalid` if one cannot be undone.
     pub(super) async fn read(context: &Context, checkpoint_unix_nano: Option<u64>) -> Result<Self> {
@@ -139,10 +123,10 @@ impl Erasures {
             Some(backup) => read_all(&**backup, tenant, true).await?,
             None => BTreeMap::new(),
         };
-        erasures.known = own.keys().chain(saved.keys()).copied().collect();
-        let reads: Vec<_> = erasures.known.iter().map(|&id| hashes(context, id).boxed()).collect();
+        let known: BTreeSet<BlockId> = own.keys().chain(saved.keys()).copied().collect();
+        let reads: Vec<_> = known.iter().map(|&id| hashes(context, id).boxed()).collect();
         let all: Vec<Listed> = stream::iter(reads).buffered(BLOCKS_AT_ONCE).try_collect().await?;
-        for (id, hashes) in erasures.known.clone().into_iter().zip(all) {
+        for (id, hashes) in known.into_iter().zip(all) {
             let pair = (own.remove(&id), saved.remove(&id));
             erasures.add(context, id, pair, hashes, checkpoint_unix_nano).await?;
         }
@@ -441,14 +425,6 @@ async fn hashes(context: &Context, id: BlockId) -> Result<Listed> {
     Ok(Listed::Unknown)
 }
 
-/// Returns the ids of the finished requests. Errors: those of the store.
-pub(super) async fn list_finished(
-    store: &dyn ObjectStore,
-    tenant: &TenantId,
-) -> Result<Vec<BlockId>> {
-    records::list_ids(store, &cancellation::prefix("done", tenant)).await
-}
-
 async fn read_all(
     store: &dyn ObjectStore,
     tenant: &TenantId,
@@ -458,7 +434,7 @@ async fn read_all(
     let open = deletions::list_open_of(store, tenant).await?;
     let mut ids: BTreeSet<BlockId> = open.iter().copied().collect();
     if with_finished {
-        ids.extend(list_finished(store, tenant).await?);
+        ids.extend(records::list_ids(store, &cancellation::prefix("done", tenant)).await?);
     }
     let reads: Vec<_> =
         ids.into_iter().map(|id| read_one(store, tenant, id, open.contains(&id)).boxed()).collect();

@@ -42,7 +42,7 @@ use tokio::{
 use super::{
     BLOCKS_AT_ONCE, Context, Report, Side, State,
     copying::{copy, copy_segment},
-    erasures::{Listed, list_finished},
+    erasures::Listed,
     plan::{Plan, plan},
     staging::{Addition, Staged, newest_first},
     survey::Repair,
@@ -103,7 +103,7 @@ async fn attempts(context: &Context, state: &mut State) -> Result<Report> {
         restore_lock::complete(store, tenant, None).await?;
         let first = plan(context, state).await?;
         state.has_planned = true;
-        let (deleted, corrupt) = (state.verdicts.deleted.len(), state.verdicts.corrupt_in_source());
+        let corrupt = state.verdicts.corrupt_in_source();
         write_records(context, &first).await?;
         let Report { kept_traces, requests, cancelled, warnings, .. } = first.report.clone();
         let done = std::mem::take(&mut state.done);
@@ -112,12 +112,10 @@ async fn attempts(context: &Context, state: &mut State) -> Result<Report> {
             conclude(context, &first).await?;
             return Ok(first.report);
         }
-        cause = if state.verdicts.deleted.len() > deleted {
-            // A backup that is being updated may have their successors by now.
+        cause = if state.verdicts.corrupt_in_source() > corrupt {
+            // A backup that is being updated may have the successors of missing blocks by now.
             state.backup = None;
-            "retention keeps deleting the blocks that the restore needs. Stop the compactors or raise compacted_block_retention, and pause updates of the backup"
-        } else if state.verdicts.corrupt_in_source() > corrupt {
-            "more and more blocks of the source are corrupt. Check it with skein verify"
+            "more and more blocks of the source are missing or corrupt. Pause updates of the backup, and check it with skein verify"
         } else {
             "the tenant keeps changing. Is another restore running, or a scheduler of an earlier version?"
         };
@@ -263,22 +261,15 @@ async fn append(
     staged.and(publishing).map(|()| published.len() == additions.len())
 }
 
-/// Makes copies visible, and lists them in `published`. Stops if a deletion that the plan does not know
-/// has ended meanwhile.
+/// Makes copies visible, and lists them in `published`.
 async fn publish_all(
     context: &Context,
     plan: &Plan,
     mut copies: mpsc::Receiver<Staged>,
     published: &mut Vec<Addition>,
 ) -> Result<()> {
-    let (known, mut batch) = (&plan.survey.erasures.known, Vec::new());
+    let mut batch = Vec::new();
     while copies.recv_many(&mut batch, BATCH_BLOCKS).await > 0 {
-        if context.cancelled.is_none() {
-            let finished = list_finished(&*context.store, &context.tenant).await?;
-            if finished.iter().any(|id| !known.contains(id)) {
-                break;
-            }
-        }
         repeat_requests(context, plan).await?;
         let metas: Vec<Arc<BlockMeta>> = batch.iter().map(|it| it.1.clone()).collect();
         plan.survey.erasures.admit(context, &metas).boxed().await?;

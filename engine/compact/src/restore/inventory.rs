@@ -69,10 +69,8 @@ pub(super) struct Index {
     hidden: BTreeMap<u64, Ranges>,
     /// The segments that cannot be read.
     pub(super) corrupt: BTreeSet<BlockId>,
-    /// The number of spans that were downsampled out of each segment.
-    pub(super) downsampled_spans: BTreeMap<BlockId, u64>,
-    /// The blocks that had these spans, each with its segment and the number of its hidden rows.
-    pub(super) downsampled_blocks: BTreeMap<BlockId, (BlockId, u64)>,
+    /// The blocks that were downsampled, each with its segment and the number of its hidden rows.
+    downsampled_blocks: BTreeMap<BlockId, (BlockId, u64)>,
     /// See [`Self::compare_with`].
     of_backup: BTreeSet<BlockId>,
     unpatched: BTreeSet<BlockId>,
@@ -120,8 +118,6 @@ impl Index {
         }
         for (segment, block) in downsampled {
             let hidden = index.hidden.get(&block.serial).map_or(0, Ranges::count);
-            *index.downsampled_spans.entry(segment).or_default() +=
-                block.meta.total_spans.saturating_sub(hidden);
             index.downsampled_blocks.insert(block.meta.id, (segment, hidden));
             if hidden == 0 && block.origin() == Some(block.serial) {
                 index.counted_by.insert(block.meta.id, segment);

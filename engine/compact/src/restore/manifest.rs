@@ -12,7 +12,7 @@ use skein_spans::BlockId;
 use super::{inventory::Index, seconds_of};
 
 /// Returns true if two segments have blocks that arrived at the same time.
-pub(super) fn arrive_together(one: &IndexSegment, other: &IndexSegment) -> bool {
+fn arrive_together(one: &IndexSegment, other: &IndexSegment) -> bool {
     one.first_arrival_unix_nano <= other.last_arrival_unix_nano
         && other.first_arrival_unix_nano <= one.last_arrival_unix_nano
 }
@@ -64,18 +64,6 @@ impl Index {
     /// Makes queries read the blocks of a segment instead of its rollup.
     pub(super) fn stop_counting(&mut self, segment: BlockId) {
         self.change_segments(|it| it.id == segment && !it.is_cut, IndexSegment::cut);
-    }
-
-    /// Records that all spans that were downsampled out of `origin` are back.
-    pub(super) fn close_gaps(&mut self, origin: &IndexSegment) {
-        let is_meant = |it: &IndexSegment| {
-            it.has_gaps
-                && (it.id == origin.id
-                    || it.downsampled.is_empty()
-                        && it.totals.spans == 0
-                        && arrive_together(it, origin))
-        };
-        self.change_segments(is_meant, |it| it.has_gaps = false);
     }
 
     /// Takes blocks out of the index. Unless they are marked, they are indexed again.

@@ -22,7 +22,6 @@
 //! | `survey` | reads both stores, and finds the corrupt blocks that can be repaired in place |
 //! | `coverage` | finds the spans of a block that other blocks have |
 //! | `planner` | decides which blocks are copied and replaced |
-//! | `completeness` | decides which segments get all their downsampled spans back |
 //! | `plan` | chooses between adding blocks and a rollback |
 //! | `manifest` | changes to a manifest |
 //! | `verdicts` | verifies blocks and index segments, each once |
@@ -33,7 +32,6 @@
 //! | `execution` | the order of the writes |
 
 mod backup;
-mod completeness;
 mod copying;
 mod coverage;
 mod downloads;
@@ -128,7 +126,8 @@ pub struct Report {
     pub stale_blocks: u64,
     /// The index segments whose exact rollups of downsampled spans come back.
     pub exact_segments: u64,
-    /// The index segments whose downsampled spans are no longer counted exactly afterwards.
+    /// The index segments that lose their counts of downsampled spans. Metrics of their times may be
+    /// estimates afterwards, since nothing proves that all these spans are back.
     pub estimated_segments: u64,
     /// The entries that are added to the list of kept traces.
     pub kept_traces: u64,

@@ -184,6 +184,9 @@ fn complete(context: &Context, survey: &Survey, changes: &Changes, report: &mut 
     let erasures = &survey.erasures;
     report.estimated_segments +=
         segments_with_estimated_patches(&survey.target.index, &changes.index);
+    if report.estimated_segments == 0 && !changes.origins.is_empty() {
+        report.warnings.push("metrics of the restored, downsampled days are estimates".to_owned());
+    }
     report.source_blocks = survey.candidates.len() as u64;
     report.repaired_blocks = survey.repairs.keys().copied().collect();
     report.kept_traces = survey.new_kept.len() as u64;

@@ -16,7 +16,6 @@ use skein_spans::BlockId;
 
 use super::{
     Context, Report, Side,
-    completeness::{RestoredRows, SegmentKey},
     coverage::{Comparison, Coverage, Origin},
     erasures::requests_in,
     inventory::{Block, Index},
@@ -51,6 +50,8 @@ pub(super) struct Changes {
     pub(super) early: Vec<Addition>,
     /// The masks that only the backup knows, and whose traces keep spans from the store.
     pub(super) unapplied_masks: BTreeSet<BlockId>,
+    /// The segments that restored spans may have been downsampled out of.
+    pub(super) origins: BTreeSet<BlockId>,
 }
 
 impl Changes {
@@ -82,9 +83,6 @@ pub(super) struct Planner<'a> {
     known: BTreeSet<BlockId>,
     /// The blocks of the source that have brought spans, each with the number of rows.
     restored: Vec<(Arc<BlockMeta>, u64)>,
-    /// The segments that these were downsampled out of.
-    origins: BTreeMap<BlockId, Arc<IndexSegment>>,
-    restored_rows: RestoredRows,
     left_out: BTreeMap<BlockId, BTreeSet<u128>>,
     /// The blocks of the source whose spans the store has, each with the number of these.
     present: BTreeMap<BlockId, u64>,
@@ -122,8 +120,6 @@ impl<'a> Planner<'a> {
             saved: survey.candidates.iter().filter(is_current).map(|it| it.block.meta.id).collect(),
             known: BTreeSet::new(),
             restored: Vec::new(),
-            origins: BTreeMap::new(),
-            restored_rows: RestoredRows::default(),
             left_out: BTreeMap::new(),
             present: BTreeMap::new(),
         }
@@ -323,7 +319,7 @@ impl<'a> Planner<'a> {
             self.replace(meta);
             self.report.stale_blocks += 1;
             if meta.downsampled.is_some() {
-                self.stop_counting(meta, 0);
+                self.stop_counting(meta);
             }
             if !rows.is_empty() {
                 let hidden = all_rows().without(&rows);
@@ -369,8 +365,8 @@ impl<'a> Planner<'a> {
         }
         // Once a rollup is given up, all blocks that it has counted are needed.
         let mut given_up = 0;
-        while given_up < self.origins.len() && !outdated.is_empty() {
-            given_up = self.origins.len();
+        while given_up < self.changes.origins.len() && !outdated.is_empty() {
+            given_up = self.changes.origins.len();
             for (candidate, _) in std::mem::take(&mut outdated) {
                 if let Outcome::Outdated(undone) = self.restore(candidate).await? {
                     outdated.push((candidate, undone));
@@ -421,16 +417,7 @@ impl<'a> Planner<'a> {
             || !block.hidden.is_empty() && self.may_lack_patch()
             || survey.erasures.may_concern(meta)
             || self.may_be_outdated(meta)
-            || self.may_have_uncounted_rows(meta)
             || self.coverage.may_cover_indexed(meta)
-    }
-
-    /// Returns true if an undone request may have deleted rows of a block before it was downsampled.
-    fn may_have_uncounted_rows(&self, meta: &BlockMeta) -> bool {
-        let index = &self.changes.index;
-        !self.survey.erasures.undone.is_empty()
-            && !index.downsampled_blocks.contains_key(&meta.id)
-            && !index.origins_of(meta).is_empty()
     }
 
     async fn try_restore(&mut self, candidate: &Candidate) -> Result<Outcome> {
@@ -441,7 +428,7 @@ impl<'a> Planner<'a> {
         }
         if !self.needs_comparison(candidate) {
             let spans = meta.total_spans - block.hidden.count();
-            return self.take(candidate, None, (spans, spans, spans));
+            return self.take(candidate, None, (spans, spans));
         }
         let block = if self.may_lack_patch() { &Block::whole(meta) } else { block };
         let found = self.coverage.compare(Side::Source, block, *is_live).await?;
@@ -484,21 +471,17 @@ impl<'a> Planner<'a> {
             && (rows == found.visible
                 || !erasures.has_masks
                     && (meta.tempo.is_some() || 2 * rows.count() > found.visible.count()));
-        // Such rows must not make up for downsampled spans that the source lacks.
-        let uncounted =
-            self.may_have_uncounted_rows(meta).then(|| erasures.undeleted_rows(&found.source));
-        let counted = rows.without(&uncounted.unwrap_or_default());
-        let counts = (rows.count(), missing.count(), counted.count());
+        let counts = (rows.count(), missing.count());
         self.take(candidate, (!is_whole).then_some(rows), counts)
     }
 
-    /// Adds `rows` of a block, or all of it. Of the `taken` spans, `missing` are in no other block, and
-    /// `counted` may have been downsampled. Errors: `Data` if the block is known to be corrupt.
+    /// Adds `rows` of a block, or all of it. Of the `taken` spans, `missing` are in no other block.
+    /// Errors: `Data` if the block is known to be corrupt.
     fn take(
         &mut self,
         candidate: &Candidate,
         rows: Option<Ranges>,
-        (taken, missing, counted): (u64, u64, u64),
+        (taken, missing): (u64, u64),
     ) -> Result<Outcome> {
         let meta = &candidate.block.meta;
         if let Some(reason) = self.verdicts.corruption(Side::Source, meta.id) {
@@ -516,18 +499,15 @@ impl<'a> Planner<'a> {
             .push(Addition { spans: missing, ..self.addition(Side::Source, meta, rows) });
         self.report.spans += missing;
         self.restored.push((meta.clone(), taken));
-        self.stop_counting(meta, counted);
+        self.stop_counting(meta);
         Ok(Outcome::Done)
     }
 
-    /// Gives up the rollups that may count `rows` spans of a block that will be indexed anew.
-    fn stop_counting(&mut self, meta: &BlockMeta, rows: u64) {
-        let origins = self.changes.index.origins_of(meta);
-        let filled = origins.iter().filter(|it| meta.stage_nanos() <= it.stage_nanos);
-        self.restored_rows.add(filled.map(|it| SegmentKey::of(it)).collect(), rows);
-        for origin in origins {
+    /// Gives up the rollups that may count spans of a block that will be indexed anew.
+    fn stop_counting(&mut self, meta: &BlockMeta) {
+        for origin in self.changes.index.origins_of(meta) {
             self.changes.index.stop_counting(origin.id);
-            self.origins.entry(origin.id).or_insert(origin);
+            self.changes.origins.insert(origin.id);
         }
     }
 
@@ -602,7 +582,7 @@ impl<'a> Planner<'a> {
             self.changes.added.push(self.addition(side, meta, Some(found.missing)));
         }
         if self.changes.is_rollback || is_partly_masked && meta.downsampled.is_some() {
-            self.stop_counting(meta, 0);
+            self.stop_counting(meta);
         }
         Ok(())
     }
@@ -632,7 +612,7 @@ impl<'a> Planner<'a> {
             _ => self.coverage.add(side, block.clone(), Origin::Other),
         }
         if may_be_counted {
-            self.stop_counting(meta, 0);
+            self.stop_counting(meta);
         }
         Ok(())
     }
@@ -691,15 +671,8 @@ impl<'a> Planner<'a> {
 
     fn finish(&mut self, start: &[Arc<IndexSegment>]) {
         let (changes, report) = (&mut self.changes, &mut self.report);
-        let spans = |id| changes.index.downsampled_spans.get(id).copied().unwrap_or_default();
-        let spans = self.origins.iter().map(|(id, origin)| (SegmentKey::of(origin), spans(id)));
-        let complete = self.restored_rows.complete(spans.collect());
-        for id in &complete {
-            changes.index.close_gaps(&self.origins[id]);
-        }
         let is_given_up = |before: &&Arc<IndexSegment>| {
             before.counts_downsampled()
-                && !complete.contains(&before.id)
                 && changes.index.segments().iter().any(|it| it.id == before.id && it.is_cut)
         };
         report.estimated_segments = start.iter().filter(is_given_up).count() as u64;

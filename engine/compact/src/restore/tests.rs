@@ -173,7 +173,7 @@ async fn a_pending_copy_is_replaced_by_an_upload() {
 }
 
 #[tokio::test]
-async fn a_restore_that_loses_each_race_against_retention_says_so() {
+async fn a_restore_whose_source_keeps_losing_blocks_says_so() {
     let (world, mut files) = (World::default(), Vec::new());
     let spans = [otlp::request("shop", vec![otlp::span([1; 16], 1, 0, "work", world.now(), 10)])];
     for _ in 0..10 {
@@ -182,7 +182,7 @@ async fn a_restore_that_loses_each_race_against_retention_says_so() {
         mark_compacted(&*world.store, &block).await.unwrap();
         files.push(block.object_path(DATA_NAME));
     }
-    // Each plan chooses the oldest copy of the span, and retention then deletes just that one.
+    // Each plan chooses the oldest copy of the span, and another program then deletes just that one.
     let (store, files) = (world.store.clone(), Mutex::new(files));
     let (clock, tenant) = (world.clock.clone(), world.tenant.clone());
     let restore =
@@ -193,5 +193,5 @@ async fn a_restore_that_loses_each_race_against_retention_says_so() {
         }
     }));
     let error = restore.apply().await.unwrap_err().to_string();
-    assert!(error.contains("retention keeps deleting"), "{error}");
+    assert!(error.contains("are missing or corrupt"), "{error}");
 }
