@@ -121,6 +121,10 @@ pub enum Script {
     ArchivedSegmentOfPatchWithoutMeta,
     /// Wrong settings expire a masked block before its mask ends. Then the block is restored.
     MaskEndsInGracePeriod,
+    /// Like `MaskEndsInGracePeriod`, but the block cannot be marked for deletion until the mask has ended.
+    MaskEndsBesideUnmarkedBlock,
+    /// Like `MaskEndsInGracePeriod`, but the block is archived for a while.
+    MaskEndsBesideArchivedBlock,
     /// The first block of an interrupted restore is downsampled before the restore is resumed.
     DownsampledBeforeResumedRestore,
     /// Downsampling, expiry and a deletion become due between an interrupted restore and its end.
@@ -135,7 +139,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 50] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::LostMetaOfNewPatch,
@@ -179,6 +183,8 @@ impl Script {
         Self::ArchivedSegmentOfNewPatch,
         Self::ArchivedSegmentOfPatchWithoutMeta,
         Self::MaskEndsInGracePeriod,
+        Self::MaskEndsBesideUnmarkedBlock,
+        Self::MaskEndsBesideArchivedBlock,
         Self::DownsampledBeforeResumedRestore,
         Self::InterruptedRestore,
         Self::AbandonedRestore,
@@ -307,7 +313,9 @@ impl Script {
             Self::ArchivedObjects => take(world, &[send, Index, hours(30), ArchiveObjects]),
             Self::ArchivedSegmentOfNewPatch => archive_segment_of_patch(world, true),
             Self::ArchivedSegmentOfPatchWithoutMeta => archive_segment_of_patch(world, false),
-            Self::MaskEndsInGracePeriod => end_mask_in_grace_period(world),
+            Self::MaskEndsInGracePeriod
+            | Self::MaskEndsBesideUnmarkedBlock
+            | Self::MaskEndsBesideArchivedBlock => end_mask_in_grace_period(world, self),
             Self::UnreadableBlock => {
                 take(world, &[send, Flush]);
                 let (path, data) =
@@ -634,19 +642,36 @@ fn cancel_after_late_spans(world: &mut Simulation, has_mask: bool) {
     assert!(world.manifest().unwrap().counts_downsampled());
 }
 
-fn end_mask_in_grace_period(world: &mut Simulation) {
+fn end_mask_in_grace_period(world: &mut Simulation, script: Script) {
     use Step::*;
     send_new_user(world);
     let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
     // The mask deletes the originals, but cannot take its last step.
     world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @deletions/erased/"));
     take(world, &[Index, mask, Index, Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
+    let is_unmarked = script == Script::MaskEndsBesideUnmarkedBlock;
+    fn is_mark(request: &str) -> bool {
+        request.starts_with("PUT ") && request.contains("/meta.compacted.json")
+    }
+    if is_unmarked {
+        world.bucket.state().failing_requests =
+            Some(|it| it.starts_with("PUT @deletions/erased/") || is_mark(it));
+    }
     world.reload_with_mistake(Policy { retention: HOUR, errors: None, sample: None, max_bytes: 0 });
     world.take(Pass(Nanos(HOUR)));
     assert!(world.tenant().erased.is_empty());
-    world.bucket.state().failing_requests = None;
+    world.bucket.state().failing_requests = is_unmarked.then_some(is_mark as fn(&str) -> bool);
+    if script == Script::MaskEndsBesideArchivedBlock {
+        let indexes = world.objects().into_iter().filter(|(path, _)| path.ends_with("/index"));
+        world.bucket.state().refused.extend(indexes.map(|(_, it)| (it.tag, Refusal::Archived)));
+        world.take(Pass(Nanos(HOUR)));
+        assert!(world.tenant().erased.is_empty());
+        world.bucket.state().refused.clear();
+    }
     world.take(Pass(Nanos(HOUR)));
     assert_eq!(world.tenant().erased.len(), 1);
+    world.bucket.state().failing_requests = None;
+    world.take(Pass(Nanos(HOUR)));
     take(world, &[UndoMistake, Index, Pass(Nanos(HOUR))]);
 }
 

@@ -494,7 +494,14 @@ impl Erasure {
             has_tombstones: true,
             ..deletion.receipt
         };
-        tombstones_of(pass, &deletion).await?.write(pass.store, pass.id, deletion.id).await?;
+        match tombstones_of(pass, &deletion).await {
+            // An archived block can be restored later, so its masked traces must be known.
+            Err(error) if error.kind() == ErrorKind::Unreadable => {
+                let obstacle = format!("an object may have masked traces: {error}");
+                return Ok(self.try_again(pass, vec![obstacle]));
+            }
+            tombstones => tombstones?.write(pass.store, pass.id, deletion.id).await?,
+        }
         deletions::finish(pass.store, pass.id, &deletion).await?;
         // The periodic check makes up for a failure.
         drop(Box::pin(receipts::copy(pass.parts, pass.id, deletion.id)).await);
@@ -523,7 +530,7 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
     {
         let (segments, mut lowest) = (pass.segments(), BTreeMap::new());
         let asked: Vec<u64> = traces.iter().map(|&id| trace_hash(id)).collect();
-        let mut holders = marked_holders(pass, deletion).await?;
+        let mut holders = obsolete_holders(pass, deletion).await?;
         for (hash, serial) in
             holders_of_hashes(&segments, pass.id, &manifest.segments, &asked).await?
         {
@@ -546,12 +553,12 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
     })
 }
 
-/// Returns the [`trace_hash`] of each masked trace in a block that is marked for deletion, with the compaction
+/// Returns the [`trace_hash`] of each masked trace in a block that is replaced or expired, with the compaction
 /// level of that block. The originals are gone when a mask ends, so these are masked copies, and a restore
-/// may need them. Cost: the index of each marked block within the times of the mask.
-async fn marked_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, u32)>> {
+/// may need them. Cost: the index of each such block within the times of the mask.
+async fn obsolete_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, u32)>> {
     let (view, mut reads) = (pass.view(), Vec::new());
-    for meta in view.blocklist.compacted().iter().map(|it| &it.meta) {
+    for meta in not_live(&view.blocklist) {
         let seconds = Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano);
         if meta.tempo.is_none()
             && meta.parts.is_empty()
@@ -567,7 +574,7 @@ async fn marked_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, u3
     while let Some((level, ids)) = reads.next().await {
         let ids = match ids {
             // No restore can read such a block either.
-            Err(error) if error.is_damage() || error.kind() == ErrorKind::NotFound => continue,
+            Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::NotFound) => continue,
             ids => ids?,
         };
         holders
