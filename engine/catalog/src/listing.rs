@@ -43,7 +43,8 @@ pub(super) struct Folder {
     pub(super) is_meta_empty: bool,
     pub(super) has_data: bool,
     pub(super) has_bloom: bool,
-    /// True for a local directory that cannot be listed. It is presumed to have a live block.
+    /// True for a local directory that cannot be listed. It is presumed to have a live block, unless
+    /// the catalog shows otherwise.
     pub(super) is_unreadable: bool,
     /// True if Tempo forbids to merge the block.
     pub(super) no_compaction: bool,

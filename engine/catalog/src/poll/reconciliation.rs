@@ -119,6 +119,20 @@ impl Refresh<'_> {
             let indexed = self.presumably_in(&compared.unreadable, unclaimed).boxed().await?;
             folders.retain(|id, _| !indexed.contains(id));
         }
+        // A sound manifest and the markers name all live blocks, unless the manifest asks for a listing.
+        let names_all = stored.is_some_and(|it| !it.needs_listing)
+            && !is_replica
+            && compared.damage.is_none()
+            && compared.unread.is_empty();
+        for (id, folder) in folders.iter_mut().filter(|(_, it)| it.is_unreadable) {
+            if (names_all || self.before.unread_marks.contains(id))
+                && !claimed.contains(id)
+                && !is_new(id)
+                && self.before.blocklist.known().all(|it| it.id != *id)
+            {
+                folder.compacted_unix_nano = folder.live_unix_nano.take();
+            }
+        }
 
         let is_skipped = |id: &BlockId, folder: &Folder| {
             let is_needless = depth < Depth::Everything && folder.live_unix_nano.is_none();

@@ -199,6 +199,8 @@ impl Poller {
         let ((mut view, reconciliation), deletions) = try_join(blocks, deletions).await?;
         (view.deletions, view.corrupt_deletions) = (deletions.open, deletions.corrupt);
         view.corrupt_metas = refresh.corrupt_metas().await?;
+        // No query needs an obsolete block.
+        view.corrupt_metas.retain(|id| !view.unread_marks.contains(id));
 
         // Only a tenant with downsampled blocks can have a replica, so the others save its request.
         let is_downsampled =

@@ -125,6 +125,37 @@ async fn a_block_is_unindexed_or_indexed_at_each_step() {
     }
 }
 
+#[tokio::test]
+async fn a_directory_that_cannot_be_listed_fails_queries_only_if_its_block_may_be_live() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Arc::new(DurableLocal::open(directory.path()).unwrap());
+    let mut bucket = Bucket { store, manifest: Manifest::empty() };
+    bucket.flush(1).await;
+    bucket.run_indexing(&[1]).await;
+    bucket.delete_markers().await;
+    // Block 2 is new, and block 3 is obsolete. Even root cannot open a link to itself.
+    write_marker(&*bucket.store, &tenant(), id(2)).await.unwrap();
+    for number in [2, 3] {
+        let path = directory.path().join(format!("{}/{}", tenant(), id(number)));
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+    }
+    for (needs_listing, failing) in [(false, &[id(2)][..]), (true, &[id(2), id(3)])] {
+        bucket.manifest.needs_listing = needs_listing;
+        bucket.swap().await;
+        let (reader, scheduler) = (bucket.reader().await, poller(bucket.store.clone()));
+        scheduler.reconcile(&tenant()).await.unwrap();
+        for poller in [&reader, &scheduler] {
+            for _ in 0..2 {
+                check(poller, Some(1), &[]);
+                assert_eq!(poller.catalog.snapshot(&tenant()).corrupt_metas, failing);
+                poller.refresh(&tenant()).await.unwrap();
+            }
+        }
+        // A deletion must wait for both.
+        assert_eq!(scheduler.catalog.unreadable().len(), 2);
+    }
+}
+
 /// If the markers are listed long after the manifest was read, block 3 is in neither.
 #[tokio::test]
 async fn the_manifest_is_read_again_after_a_slow_listing_of_markers() {
