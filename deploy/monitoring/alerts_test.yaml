@@ -555,6 +555,17 @@ tests:
           - exp_labels: { tenant: shop, severity: warning }
             exp_annotations: { summary: 'A configuration change or an unusually large expiry has reduced the retention of tenant shop. Unless this is undone, the old files are deleted a day after the change.', runbook_url: 'docs/runbooks/alerts.md#skeinretentionreduced' }
       - { eval_time: 25m, alertname: SkeinRetentionReduced, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'skein_restore_idle_seconds{instance="i",tenant="shop"}', values: 0+60x40 0x9 }
+    alert_rule_test:
+      - { eval_time: 29m, alertname: SkeinRestoreAbandoned, exp_alerts: [] }
+      - eval_time: 35m
+        alertname: SkeinRestoreAbandoned
+        exp_alerts:
+          - exp_labels: { tenant: shop, severity: warning }
+            exp_annotations: { summary: 'A restore of tenant shop was interrupted. Retention and deletions wait until it is resumed, for at most a day.', runbook_url: 'docs/runbooks/alerts.md#skeinrestoreabandoned' }
+      - { eval_time: 45m, alertname: SkeinRestoreAbandoned, exp_alerts: [] }
   # Counters that do not grow, and values within their bounds, raise no alert.
   - interval: 1m
     input_series:

@@ -260,6 +260,12 @@ groups:
         annotations:
           summary: 'A configuration change or an unusually large expiry has reduced the retention of tenant {{ $labels.tenant }}. Unless this is undone, the old files are deleted a day after the change.'
           runbook_url: docs/runbooks/alerts.md#skeinretentionreduced
+      - alert: SkeinRestoreAbandoned
+        expr: max by (cluster, namespace, tenant) (skein_restore_idle_seconds) > 1800
+        labels: { severity: warning }
+        annotations:
+          summary: 'A restore of tenant {{ $labels.tenant }} was interrupted. Retention and deletions wait until it is resumed, for at most a day.'
+          runbook_url: docs/runbooks/alerts.md#skeinrestoreabandoned
       - alert: SkeinDeletionOpen
         expr: (max by (cluster, namespace, tenant) (skein_deletions_age_seconds) or max by (cluster, namespace, tenant) (last_over_time(skein_deletions_age_seconds[1h]))) > 21600
         for: 15m
