@@ -137,6 +137,8 @@ struct OpenBatch {
 pub struct SpanTableBuilder {
     limits: TableLimits,
     memory_bytes: usize,
+    /// [`SHARED_PAGE_ROWS`], except in tests.
+    pub(super) shared_page_rows: u64,
     /// The stored bytes that the next batch may take.
     budget_bytes: f64,
     shared: SharedTables,
@@ -153,6 +155,7 @@ impl SpanTableBuilder {
         Self {
             limits,
             memory_bytes: memory_bytes as usize,
+            shared_page_rows: SHARED_PAGE_ROWS,
             budget_bytes: 0.0,
             shared,
             open,
@@ -292,14 +295,13 @@ impl SpanTableBuilder {
             sealed.push(rows.seal(name, &names, &with_ids)?);
         }
         let lost: HashSet<u32> = sealed.iter().flat_map(|it| &it.entry.dropped).copied().collect();
-        let mut pages = pages_of(sealed)?;
+        let mut pages = pages_of(sealed, self.shared_page_rows)?;
         if let Some(bytes) =
             shrink(&mut pages, &lost, self.budget_bytes as usize).filter(|&it| it > 0)
         {
             self.budget_bytes -= bytes as f64;
             let mut body = Vec::with_capacity(bytes);
-            let head =
-                BatchHead(pages.into_iter().map(|it| it.write(&mut body)).collect::<Result<_>>()?);
+            let head = BatchHead(PackedPage::write_all(pages, &mut body)?);
             self.finished.push((batch, [body, head.encode()?]));
         }
         Ok(())
@@ -380,7 +382,7 @@ fn shrink(pages: &mut [PackedPage], lost: &HashSet<u32>, budget_bytes: usize) ->
 }
 
 /// Packs services into pages. A small service shares its page only with other small ones.
-fn pages_of(mut services: Vec<SealedService>) -> Result<Vec<PackedPage>> {
+fn pages_of(mut services: Vec<SealedService>, shared_rows: u64) -> Result<Vec<PackedPage>> {
     services.sort_by_cached_key(|it| (Reverse(it.entry.rows), it.entry.name.clone()));
     let (mut pages, mut room) = (Vec::<Vec<SealedService>>::new(), 0);
     for service in services {
@@ -389,7 +391,7 @@ fn pages_of(mut services: Vec<SealedService>) -> Result<Vec<PackedPage>> {
             Some(page) if rows <= room => page.push(service),
             _ => {
                 pages.push(vec![service]);
-                room = SHARED_PAGE_ROWS;
+                room = shared_rows;
             }
         }
         room = room.saturating_sub(rows);

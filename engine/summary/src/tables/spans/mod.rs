@@ -25,6 +25,7 @@
 //! | `builder` | packs services into pages and batches, within a size budget |
 //! | `directory`, `page` | the stored form |
 //! | `selection` | chooses the pages of a query |
+//! | `headers` | fetches the headers of these pages together |
 //! | `columns` | cuts the columns of one service out of a page |
 //! | `cursors`, `durations` | read columns at ascending rows |
 //! | `keys`, `grouping` | group rows by one dimension after another, and drop those that cannot match |
@@ -42,6 +43,7 @@ mod directory;
 mod durations;
 mod fields;
 mod grouping;
+mod headers;
 mod keys;
 mod page;
 mod projection;

@@ -2,6 +2,7 @@
 //! them. See "Span table" in `engine/FORMAT.md`.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
@@ -11,14 +12,17 @@ use skein_base::error::Result;
 use skein_catalog::segment::Section;
 
 use super::{
-    CLASSES, EXEMPLARS, POSITIONS, SECONDS, dimension_hash,
+    CLASSES, EXEMPLARS, PLAIN, POSITIONS, RESOURCES, SECONDS, dimension_hash,
     directory::{PageEntry, read_section, term_of, write_section},
     plain_column_of,
     service::SealedService,
 };
 use crate::{
     rollup::bytes::{Reader, corrupt, write_bytes, write_varint},
-    tables::{compressed, layout::NAME},
+    tables::{
+        compressed,
+        layout::{DURATION, KIND, NAME, OPERATION_KEYS, PARENT, SPAN, STATUS},
+    },
 };
 
 /// In a column, the code of a number that follows it.
@@ -29,6 +33,36 @@ pub(super) const VARYING: u32 = INLINE;
 
 /// A column of this size gets a part of its own. Smaller ones share parts of four times the size.
 const OWN_PART_BYTES: usize = 4 << 10;
+
+/// The position of a column in its page. The columns of a dashboard panel lie together, so that one
+/// request fetches them. So do those of `compare()`, from the attributes to the exemplars.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ColumnOrder {
+    Attribute,
+    /// By size. The small ones come last, since they are cheap to skip.
+    Operation(Reverse<usize>),
+    /// The columns that every row has. Counts need only the first ones.
+    Fixed(usize),
+    Other,
+}
+
+impl ColumnOrder {
+    fn of(column: &str, bytes: usize) -> Self {
+        let fixed = [POSITIONS, SECONDS, EXEMPLARS, RESOURCES, CLASSES, DURATION];
+        let key = column.strip_prefix(SPAN);
+        if let Some(at) = fixed.iter().position(|&it| it == column) {
+            Self::Fixed(at)
+        } else if [NAME, KIND, STATUS, PARENT].contains(&column)
+            || key.is_some_and(|key| OPERATION_KEYS.contains(&key))
+        {
+            Self::Operation(Reverse(bytes))
+        } else if key.is_some() || column.starts_with(PLAIN) {
+            Self::Attribute
+        } else {
+            Self::Other
+        }
+    }
+}
 
 /// A page whose parts are compressed, but can still be dropped.
 pub(super) struct PackedPage {
@@ -48,7 +82,15 @@ impl PackedPage {
         }
         let (mut parts, mut numbers) = (Vec::new(), BTreeMap::new());
         let (mut shared, mut room) = (0, 0_usize);
-        for (name, size) in sizes {
+        let mut columns = Vec::from_iter(sizes.into_iter().enumerate());
+        columns.sort_by_cached_key(|(_, (name, size))| ColumnOrder::of(name, *size));
+        let mut last_kind = None;
+        for (number, (name, size)) in columns {
+            // A small column must not be separated from its kind by the large ones of another.
+            let kind = Some(std::mem::discriminant(&ColumnOrder::of(&name, size)));
+            if std::mem::replace(&mut last_kind, kind) != kind && shared + 1 < parts.len() {
+                room = 0;
+            }
             let part = if size >= OWN_PART_BYTES {
                 let is_required = [POSITIONS, SECONDS, CLASSES, EXEMPLARS, NAME].contains(&&*name);
                 parts.push((Vec::with_capacity(size), (!is_required).then(|| name.clone())));
@@ -61,7 +103,7 @@ impl PackedPage {
                 room -= size;
                 shared
             };
-            numbers.insert(name, (numbers.len(), part));
+            numbers.insert(name, (number, part));
         }
         let mut described = Vec::new();
         write_varint(&mut described, numbers.len() as u64);
@@ -112,18 +154,29 @@ impl PackedPage {
         }
     }
 
-    /// Appends the page to the body of its batch. Errors: `Internal`.
-    pub(super) fn write(self, body: &mut Vec<u8>) -> Result<PageEntry> {
-        let mut append = |bytes: &[u8]| {
-            let offset = body.len() as u64;
-            body.extend_from_slice(bytes);
-            Section { offset, bytes: bytes.len() as u64, crc: crc32fast::hash(bytes) }
-        };
+    /// Appends `pages` to the body of their batch: first all parts, then all headers. Errors: `Internal`.
+    pub(super) fn write_all(mut pages: Vec<Self>, body: &mut Vec<u8>) -> Result<Vec<PageEntry>> {
+        let places = Vec::from_iter(pages.iter_mut().map(|page| page.write_parts(body)));
+        pages
+            .into_iter()
+            .zip(places)
+            .map(|(page, places)| page.write_header(&places, body))
+            .collect()
+    }
+
+    /// Returns the encoded sections of the parts.
+    fn write_parts(&mut self, body: &mut Vec<u8>) -> Vec<u8> {
         let mut places = Vec::new();
         write_varint(&mut places, self.parts.len() as u64);
-        self.parts.iter().for_each(|(bytes, _)| write_section(&mut places, append(bytes)));
+        for (bytes, _) in std::mem::take(&mut self.parts) {
+            write_section(&mut places, append(body, &bytes));
+        }
+        places
+    }
+
+    fn write_header(self, places: &[u8], body: &mut Vec<u8>) -> Result<PageEntry> {
         // Two zstd frames in a row decompress like one.
-        let header = append(&[compressed(&places)?, self.described].concat());
+        let header = append(body, &[compressed(places)?, self.described].concat());
         let terms: BTreeSet<u32> =
             self.services.iter().flat_map(|it| &it.terms).map(|&it| term_of(it)).collect();
         Ok(PageEntry {
@@ -133,6 +186,12 @@ impl PackedPage {
             is_extended: true,
         })
     }
+}
+
+fn append(body: &mut Vec<u8>, bytes: &[u8]) -> Section {
+    let offset = body.len() as u64;
+    body.extend_from_slice(bytes);
+    Section { offset, bytes: bytes.len() as u64, crc: crc32fast::hash(bytes) }
 }
 
 /// The place of a service's column.

@@ -17,6 +17,7 @@ use super::{
     columns::{ServiceColumns, cache_key},
     dimension_hash,
     directory::{BatchHead, PageEntry, ServiceEntry, SpanBatch, SpanDirectory, term_of},
+    headers::HeaderRun,
     name_hash,
     page::PageHeader,
     plain_column_of, presence_of,
@@ -60,6 +61,8 @@ pub struct ChosenPage {
     /// The offset of its batch's body, and the rows of that batch.
     batch: (u64, u64),
     header: Section,
+    /// None for a page that may be in the cache, and then needs no header.
+    header_run: Option<Arc<HeaderRun>>,
     is_extended: bool,
     services: Vec<ChosenService>,
     /// The number of their rows.
@@ -220,7 +223,7 @@ impl TableReader<'_> {
         let is_other = |name: &[u8]| {
             required.as_deref().is_some_and(|it| it.first() == name.first() && it != name)
         };
-        let mut chosen = Vec::new();
+        let mut chosen = Vec::<ChosenPage>::new();
         for page in &head.0 {
             let (mut services, mut rows) = (Vec::new(), 0_u64);
             for (at, service) in page.services.iter().enumerate().filter(|it| !is_other(&it.1.name))
@@ -249,6 +252,7 @@ impl TableReader<'_> {
                 chosen.push(ChosenPage {
                     batch: (batch.body.offset, batch.rows()),
                     header: page.header,
+                    header_run: None,
                     is_extended: page.is_extended,
                     services,
                     rows,
@@ -256,12 +260,15 @@ impl TableReader<'_> {
                 });
             }
         }
+        let uncached = Vec::from_iter(chosen.iter_mut().filter(|page| !page.is_cached));
+        let runs = HeaderRun::all_of(&Vec::from_iter(uncached.iter().map(|page| page.header)));
+        uncached.into_iter().zip(runs).for_each(|(page, run)| page.header_run = Some(run));
         Ok(Ok(chosen))
     }
 
     /// Returns the matching spans among the `wanted` rows of a page as a chunk, and the size of each
-    /// request. Cost: one request for the header, and then a round of requests for columns, unless
-    /// these are cached.
+    /// request. Cost: one request for the header, which neighbouring pages share, and then a round of
+    /// requests for columns, unless these are cached.
     pub async fn read_page(
         self,
         page: &ChosenPage,
@@ -307,7 +314,8 @@ impl TableReader<'_> {
                 Section { offset: page.batch.0.saturating_add(section.offset), ..section },
             )
         };
-        let header = decompressed(&fetch(page.header).await?)?;
+        let run = page.header_run.as_deref();
+        let header = self.page_header(page.batch.0, page.header, run, sizes).await?;
         let header = PageHeader::decode(&header)?;
         let mut needed = BTreeSet::new();
         for service in &page.services {
@@ -320,7 +328,6 @@ impl TableReader<'_> {
         )
         .await?;
         let mut parts = BTreeMap::new();
-        sizes.push(page.header.bytes);
         for (run, mut bytes) in runs.into_iter().zip(fetched) {
             sizes.push(bytes.len() as u64);
             for part in run {

@@ -27,6 +27,10 @@ struct Table(Vec<SourceRef>, IndexSegments, IndexSegment, Vec<Frame>);
 
 impl Table {
     async fn of(blocks: Vec<SourceRef>, limits: TableLimits, memory_bytes: u64) -> Self {
+        Self::built_by(SpanTableBuilder::new(limits, memory_bytes), blocks).await
+    }
+
+    async fn built_by(mut builder: SpanTableBuilder, blocks: Vec<SourceRef>) -> Self {
         let (store, mut segment) =
             (Arc::new(InMemory::new()) as Arc<dyn ObjectStore>, IndexSegment::default());
         let mut out = SegmentWriter::new(
@@ -34,7 +38,6 @@ impl Table {
             &blocks[0].block().unwrap().meta().tenant,
             segment.id,
         );
-        let mut builder = SpanTableBuilder::new(limits, memory_bytes);
         let mut frames = Vec::new();
         for (block, serial) in blocks.iter().zip(0..) {
             for (group, frame) in frames_of(block).await.into_iter().enumerate() {
@@ -59,6 +62,12 @@ impl Table {
     /// Compares the fields of the spans that pass `text` with those in the blocks. Returns the number of
     /// rows that the table has read, or None if it cannot answer.
     async fn check(&self, text: &str) -> Option<u64> {
+        Some(self.rows_and_requests(text).await?.0)
+    }
+
+    /// Works like [`check`](Self::check), and also counts the requests for pages.
+    async fn rows_and_requests(&self, text: &str) -> Option<(u64, usize)> {
+        let mut requests = 0;
         let QueryBody::Search(pipeline) = skein_traceql::parse(text).unwrap().body else {
             panic!()
         };
@@ -96,7 +105,8 @@ impl Table {
             let (mut wanted, always) = (WantedRows::default(), ranges_of(0..u64::MAX).into());
             batch.groups.iter().for_each(|it| wanted.add(it, &Default::default(), &always));
             for page in reader.choose_pages(batch, &query).await.unwrap().ok()? {
-                let chunk = reader.read_page(&page, &query, &wanted).await.unwrap().0;
+                let (chunk, sizes) = reader.read_page(&page, &query, &wanted).await.unwrap();
+                requests += sizes.len();
                 let matches = query.filter.matches_in(&chunk).unwrap();
                 chunk
                     .visit_runs(|run| {
@@ -116,7 +126,7 @@ impl Table {
         found.sort();
         expected.sort();
         assert_eq!(found, expected, "{text}");
-        Some(rows)
+        Some((rows, requests))
     }
 }
 
@@ -234,5 +244,30 @@ async fn one_event_must_pass_all_conditions() {
             format!("{}(event.{} {test})", random.pick(&["", "", "!"]), random.pick(&KEYS))
         });
         table.check(&format!("{{ {a} {} {b} }}", random.pick(&["&&", "||"]))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_query_on_all_services_takes_one_request_per_page_and_one_for_the_headers() {
+    let mut random = Random::new(5);
+    let span = |at: u64| TestSpan {
+        second: 100 + at % 50,
+        resource: vec![pair("service.name", StringValue(format!("service {}", at % 3)))],
+        attributes: vec![
+            // In the order of names, this large column would lie between those of the query.
+            pair("app.number", IntValue(random.bits() as i64)),
+            pair("http.route", StringValue(format!("/{}", at % 7))),
+            pair("http.response.status_code", IntValue(random.pick(&[200, 500]))),
+        ],
+        ..TestSpan::default()
+    };
+    let block = block_of(&Vec::from_iter((0..4_500).map(span))).await;
+    let mut builder = SpanTableBuilder::new(TableLimits::ALWAYS, 1 << 30);
+    builder.shared_page_rows = 1_500;
+    let table = Table::built_by(builder, vec![block]).await;
+    let errors = "span.http.response.status_code >= 500 && span.http.route != `/1`";
+    for (services, expected) in [("0|1|2", (4_500, 4)), ("0|2", (3_000, 4)), ("1", (1_500, 2))] {
+        let text = format!("{{ resource.service.name =~ `service ({services})` && {errors} }}");
+        assert_eq!(table.rows_and_requests(&text).await, Some(expected), "{text}");
     }
 }
