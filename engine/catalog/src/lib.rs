@@ -8,6 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`meta`] | `meta.json`, and the states of a block's folder |
+//! | `block_version` | the version that new blocks may have |
 //! | [`blocklist`] | the unindexed blocks of one tenant |
 //! | [`markers`] | the objects that name unindexed blocks |
 //! | [`replicas`] | second copies of the manifest and the segments that downsampled days depend on |
@@ -33,6 +34,7 @@
 //! | `metrics` | counters and gauges |
 
 pub mod accounting;
+mod block_version;
 pub mod blocklist;
 pub mod cancellation;
 pub mod checkpoint;
@@ -73,6 +75,7 @@ use std::{
     time::Duration,
 };
 
+pub use block_version::BlockVersion;
 pub use blocklist::{Blocklist, Change, CompactedBlock, UnfinishedBlock};
 pub use meta::{BlockMeta, WalRange};
 pub use metrics::CatalogMetrics;
@@ -83,7 +86,7 @@ use skein_spans::BlockId;
 use skein_store::DiskCache;
 pub use view::{TenantBlocks, WithheldBlock};
 
-use self::{edits::State, recent::Recent, segment::IndexSegments};
+use self::{block_version::AllowedVersion, edits::State, recent::Recent, segment::IndexSegments};
 
 /// The default size of the cache for sections of segments.
 const SEGMENT_CACHE_BYTES: u64 = 128 << 20;
@@ -106,6 +109,7 @@ pub struct Catalog {
     only_tenant: Option<TenantId>,
     segments: OnceLock<Arc<IndexSegments>>,
     segment_cache_bytes: u64,
+    allowed_version: OnceLock<AllowedVersion>,
 }
 
 /// The operation that found the damage in a block. Queries leave out only corrupt blocks of Grafana
@@ -165,6 +169,7 @@ impl Catalog {
             only_tenant: None,
             segments: OnceLock::new(),
             segment_cache_bytes: SEGMENT_CACHE_BYTES,
+            allowed_version: OnceLock::new(),
         }
     }
 

@@ -2,10 +2,11 @@
 //!
 //! The rest has the rare attributes span by span, which suits readers of whole spans. A condition on
 //! one key would have to decode all other keys. So a block with many rare keys also stores them by
-//! key, in *buckets* that can be read alone. Earlier versions ignore this copy. See "Columns" in
-//! `engine/FORMAT.md`.
+//! key, in *buckets* that can be read alone. Earlier versions ignore this copy. With [`once`], it
+//! replaces most of the rest. See "Columns" in `engine/FORMAT.md`.
 
 pub mod nested;
+pub mod once;
 
 use std::{ops::Range, sync::Arc};
 
@@ -32,6 +33,9 @@ const LARGE_BYTES_MIN: usize = 256 << 10;
 const ROWS_PER_BUCKET: usize = 4096;
 const BUCKETS_MAX: usize = 32;
 
+/// The start of a bucket with a dictionary and ranks. No other bucket has a key without rows.
+const WITH_DICTIONARY: [u8; 2] = [0, 0];
+
 /// Returns the hash of a key. It is stored, and must never change.
 pub fn key_hash(key: &[u8]) -> u64 {
     XxHash64::oneshot(0, key)
@@ -56,24 +60,34 @@ pub fn is_useful(spans: &OrderedSpans) -> bool {
 }
 
 /// The values of one key in a row group.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct KeyEntry<'a> {
     /// The key.
     pub key: &'a [u8],
     rows: &'a [u8],
     values: &'a [u8],
+    /// That of its bucket.
+    dictionary: Option<Arc<[&'a [u8]]>>,
+    /// 0 in a bucket without a dictionary.
+    rank: usize,
 }
 
 impl<'a> KeyEntry<'a> {
     /// Returns the entries of a bucket. Errors: `Data`.
     pub fn all_of(mut bucket: &'a [u8]) -> Result<Vec<Self>> {
-        let mut entries = Vec::new();
+        let truncated = || Error::data("a bucket of rare attributes is truncated");
+        let (mut entries, mut dictionary) = (Vec::new(), None::<Arc<[&[u8]]>>);
+        if let Some(after) = bucket.strip_prefix(&WITH_DICTIONARY) {
+            bucket = after;
+            let mut values = take_bytes(&mut bucket).ok_or_else(truncated)?;
+            dictionary = Some(std::iter::from_fn(|| take_bytes(&mut values)).collect());
+        }
         while !bucket.is_empty() {
-            let mut next = || {
-                take_bytes(&mut bucket)
-                    .ok_or_else(|| Error::data("a bucket of rare attributes is truncated"))
-            };
-            entries.push(Self { key: next()?, rows: next()?, values: next()? });
+            let mut next = || take_bytes(&mut bucket).ok_or_else(truncated);
+            let (key, rows, values) = (next()?, next()?, next()?);
+            let rank = if dictionary.is_some() { take_number(&mut bucket) } else { Some(0) };
+            let rank = rank.ok_or_else(truncated)?;
+            entries.push(Self { key, rows, values, dictionary: dictionary.clone(), rank });
         }
         Ok(entries)
     }
@@ -94,11 +108,20 @@ impl<'a> KeyEntry<'a> {
 
     /// Returns the `AnyValue` messages.
     pub fn values(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let mut left = self.values;
-        std::iter::from_fn(move || take_bytes(&mut left))
+        let (mut left, dictionary) = (self.values, self.dictionary.clone());
+        std::iter::from_fn(move || {
+            let Some(dictionary) = &dictionary else { return take_bytes(&mut left) };
+            let code = take_number(&mut left)?;
+            if code % 2 == 1 {
+                dictionary.get(code / 2).copied()
+            } else {
+                left.split_off(..code / 2)
+            }
+        })
     }
 }
 
+#[inline]
 fn take_number(bytes: &mut &[u8]) -> Option<usize> {
     let (number, used) = read_varint(bytes).ok()?;
     *bytes = &bytes[used..];
@@ -113,6 +136,30 @@ fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     write_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+/// Appends the rows of the `values` of a key.
+fn put_rows(out: &mut Vec<u8>, values: &[(u32, &[u8])], scratch: &mut Vec<u8>) {
+    let mut last = 0;
+    scratch.clear();
+    for &(row, _) in values {
+        write_varint(scratch, (row - std::mem::replace(&mut last, row)).into());
+    }
+    put_bytes(out, scratch);
+}
+
+/// Returns true if a bucket gets the `values` of a key, and not only their rows.
+fn are_small(values: &[(u32, &[u8])]) -> bool {
+    values.iter().map(|(_, value)| value.len()).sum::<usize>() < values.len() * LARGE_VALUE_BYTES
+}
+
+/// Appends a `KeyValue` message as field `number`.
+#[inline]
+fn write_attribute(out: &mut Vec<u8>, number: u32, key: &[u8], value: &[u8]) {
+    write_varint(out, u64::from(number) << 3 | 2);
+    write_varint(out, (bytes_field_length(key.len()) + bytes_field_length(value.len())) as u64);
+    write_bytes_field(out, 1, key);
+    write_bytes_field(out, 2, value);
 }
 
 /// A rest column in memory, grouped by key.
@@ -167,17 +214,11 @@ impl<'a> RestByKey<'a> {
     pub fn column(&self) -> ArrayRef {
         let (mut buckets, mut scratch) = (vec![Vec::new(); bucket_count(self.rows)], Vec::new());
         for (key, values) in self.iter() {
-            let (bucket, mut last) = (&mut buckets[bucket_of(key_hash(key), self.rows)], 0);
+            let bucket = &mut buckets[bucket_of(key_hash(key), self.rows)];
             put_bytes(bucket, key);
+            put_rows(bucket, values, &mut scratch);
             scratch.clear();
-            for &(row, _) in values {
-                write_varint(&mut scratch, (row - std::mem::replace(&mut last, row)).into());
-            }
-            put_bytes(bucket, &scratch);
-            scratch.clear();
-            if values.iter().map(|(_, value)| value.len()).sum::<usize>()
-                < values.len() * LARGE_VALUE_BYTES
-            {
+            if are_small(values) {
                 values.iter().for_each(|(_, value)| put_bytes(&mut scratch, value));
             }
             put_bytes(bucket, &scratch);
@@ -211,10 +252,7 @@ impl RestBuilder {
     #[inline]
     fn add_numbered(&mut self, row: usize, number: u32, key: &[u8], value: &[u8]) {
         let (before, out) = (self.bytes.len(), &mut self.bytes);
-        write_varint(out, u64::from(number) << 3 | 2);
-        write_varint(out, (bytes_field_length(key.len()) + bytes_field_length(value.len())) as u64);
-        write_bytes_field(out, 1, key);
-        write_bytes_field(out, 2, value);
+        write_attribute(out, number, key, value);
         self.pieces.push((row as u32, (out.len() - before) as u32));
     }
 

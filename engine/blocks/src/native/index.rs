@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use skein_base::error::{Error, Result};
+use skein_catalog::BlockVersion;
 use skein_spans::{
     large_values::LargeValues,
     otlp::wire::{read_varint, write_varint},
@@ -26,8 +27,8 @@ use super::{
 
 /// The first bytes of the object.
 const MAGIC: &[u8; 4] = b"SKIX";
-/// The version that is written, and the only one that can be read.
-const VERSION: u32 = 1;
+/// The newest version that can be read.
+const VERSION_MAX: u32 = BlockVersion::V2 as u32;
 /// The size of the fixed header.
 const HEADER_BYTES: usize = 12;
 /// The size of each entry in the section table.
@@ -51,6 +52,8 @@ const PAGE_PLACES: u32 = 12;
 /// An empty section. With it, an index that has lost its trailer does not look like an older one.
 const HAS_TRAILER: u32 = 13;
 const LARGE_VALUES: u32 = 14;
+/// A block has this section if and only if it has version 2.
+const OMITTED_REST: u32 = 15;
 
 /// The rows and times of one row group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -283,9 +286,22 @@ pub struct BlockIndex {
     pub pages: PagePlaces,
     /// Empty for blocks of earlier versions.
     pub large_values: LargeValues,
+    /// For each row group, the size of the rows that its rest column
+    /// [omits](skein_spans::rest_by_key::once). Empty for version 1.
+    pub omitted_rest_bytes: Vec<u64>,
 }
 
 impl BlockIndex {
+    /// Returns the version of the block.
+    pub fn version(&self) -> BlockVersion {
+        if self.omitted_rest_bytes.is_empty() { BlockVersion::V1 } else { BlockVersion::V2 }
+    }
+
+    /// Returns the size of the rare attributes that row group `group` has only by key.
+    pub fn omitted_rest_bytes_in(&self, group: usize) -> u64 {
+        self.omitted_rest_bytes.get(group).copied().unwrap_or(0)
+    }
+
     /// Estimates the memory of the index. It grows when queries ask for attributes of resources.
     pub fn memory_bytes(&self) -> usize {
         let keys = [&self.span_rest_keys, &self.event_rest_keys, &self.link_keys];
@@ -296,6 +312,7 @@ impl BlockIndex {
             + self.rest_filter.memory_bytes()
             + self.pages.memory_bytes()
             + self.large_values.memory_bytes()
+            + size_of_val(&*self.omitted_rest_bytes)
     }
 
     /// Encodes the index as the object `index` of a block whose data file has these `checksums`.
@@ -340,6 +357,10 @@ impl BlockIndex {
         if !self.large_values.is_empty() {
             sections.push((LARGE_VALUES, self.large_values.to_bytes()));
         }
+        if !self.omitted_rest_bytes.is_empty() {
+            let sizes = self.omitted_rest_bytes.iter().flat_map(|bytes| bytes.to_le_bytes());
+            sections.push((OMITTED_REST, sizes.collect()));
+        }
         sections.push((HAS_TRAILER, Vec::new()));
         with_trailer(&write_sections(&sections)?, checksums)
     }
@@ -367,11 +388,19 @@ impl BlockIndex {
         if let Some(section) = sections.find(TEXT_SERVICES)? {
             resources.set_text_services(*section.unpack()? == [1]);
         }
+        let row_groups = parse_row_groups(&sections.get(ROW_GROUPS)?)?;
+        let mut omitted_rest_bytes = Vec::new();
+        if sections.version == BlockVersion::V2 as u32 {
+            let sizes = sections.get(OMITTED_REST)?;
+            let sizes = (0..row_groups.len()).map(|group| u64_at(&sizes, group * size_of::<u64>()));
+            omitted_rest_bytes = sizes.collect::<Result<_>>()?;
+        }
         Ok(Self {
             resources,
             scopes: SharedSnapshot::new(SharedKind::Scope, parse_entries(&sections.get(SCOPES)?)?),
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
-            row_groups: parse_row_groups(&sections.get(ROW_GROUPS)?)?,
+            row_groups,
+            omitted_rest_bytes,
             span_rest_keys: keys(SPAN_REST_KEYS)?,
             event_rest_keys: keys(EVENT_REST_KEYS)?,
             link_keys: keys(LINK_KEYS)?,
@@ -394,7 +423,10 @@ impl BlockIndex {
 fn write_sections(sections: &[(u32, Vec<u8>)]) -> Result<Bytes> {
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&VERSION.to_le_bytes());
+    // The version makes earlier releases refuse the block. They would miss the omitted attributes.
+    let omits_rest = sections.iter().any(|section| section.0 == OMITTED_REST);
+    let version = if omits_rest { BlockVersion::V2 } else { BlockVersion::V1 };
+    out.extend_from_slice(&(version as u32).to_le_bytes());
     out.extend_from_slice(&(sections.len() as u32).to_le_bytes());
     let mut body = Vec::new();
     let start = HEADER_BYTES + sections.len() * ENTRY_BYTES;
@@ -423,6 +455,7 @@ fn with_trailer(index: &[u8], checksums: &Checksums) -> Result<Bytes> {
 /// The encoded index, whose header was checked, and the number of its sections.
 struct Sections<'a> {
     bytes: &'a [u8],
+    version: u32,
     count: usize,
 }
 
@@ -446,9 +479,11 @@ impl<'a> Sections<'a> {
             return Err(corrupt("does not begin with SKIX"));
         }
         match u32_at(bytes, 4)? {
-            VERSION => Ok(Self { bytes, count: u32_at(bytes, 8)? as usize }),
+            version @ 1..=VERSION_MAX => {
+                Ok(Self { bytes, version, count: u32_at(bytes, 8)? as usize })
+            }
             version => Err(corrupt(&format!(
-                "has version {version}, this program reads version {VERSION}"
+                "has version {version}, this program reads versions 1 to {VERSION_MAX}"
             ))),
         }
     }
@@ -703,6 +738,7 @@ mod tests {
             link_keys: KeySet::from_iter(["é"]),
             rest_filter: RestFilter::parse(&[1, 0, 0, 0, 9, 9, 9, 9]).unwrap(),
             pages: PagePlaces::default(),
+            omitted_rest_bytes: Vec::new(),
         }
     }
 
@@ -718,6 +754,21 @@ mod tests {
         assert_eq!(read.span_rest_keys, written.span_rest_keys);
         assert_eq!(read.link_keys, written.link_keys);
         assert_eq!(read.rest_filter, written.rest_filter);
+    }
+
+    #[test]
+    fn only_an_index_with_omitted_rests_has_version_2() {
+        for (omitted_rest_bytes, version) in [(vec![], 1), (vec![0], 2), (vec![77], 2)] {
+            let written = BlockIndex { omitted_rest_bytes, ..sample() };
+            let mut bytes = written.write(&Checksums::default()).unwrap().to_vec();
+            assert_eq!(u32_at(&bytes, 4).unwrap(), version);
+            let read = BlockIndex::parse(&bytes).unwrap();
+            assert_eq!(read.omitted_rest_bytes, written.omitted_rest_bytes);
+            for other in (0..=3_u8).filter(|&it| u32::from(it) != version) {
+                bytes[4] = other;
+                assert!(BlockIndex::parse(&bytes).is_err(), "version {version} as {other}");
+            }
+        }
     }
 
     #[test]

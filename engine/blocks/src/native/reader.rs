@@ -35,6 +35,7 @@ use skein_spans::{
 use skein_store::corruption;
 
 pub use self::partial::{HeldChunks, StoredColumn};
+use self::rest_of::with_whole_rest;
 pub use super::row_group::Rows;
 use super::{
     checksums::Checksums,
@@ -226,7 +227,8 @@ impl BlockReader {
         rows: Rows<'_>,
         held: &HeldChunks,
     ) -> Result<(RecordBatch, u64)> {
-        let stored = self.read_stored(group, columns, events, rows, held);
+        let buckets = self.buckets_for_rest(group, columns);
+        let stored = self.read_stored(group, (columns, events), buckets, rows, held);
         if !columns.iter().any(is_single_key) {
             return stored.await;
         }
@@ -242,12 +244,13 @@ impl BlockReader {
         Ok((batch, bytes))
     }
 
-    /// Reads all of `columns` but those of single keys.
+    /// Reads all of `columns` but those of single keys. The rest lacks its omitted rows unless `buckets`
+    /// is the result of [`buckets_for_rest`](Self::buckets_for_rest).
     async fn read_stored(
         &self,
         group: usize,
-        columns: &[Column],
-        events: &[EventColumn],
+        (columns, events): (&[Column], &[EventColumn]),
+        buckets: Option<usize>,
         mut rows: Rows<'_>,
         held: &HeldChunks,
     ) -> Result<(RecordBatch, u64)> {
@@ -261,14 +264,16 @@ impl BlockReader {
         }
         let only = if let Rows::Only(ranges) = rows { Some(ranges) } else { None };
         let looked_at = self.looked_at(group, &presences);
+        let mut paged = leaves.clone();
+        paged.retain(|&leaf| Some(leaf) != buckets);
         let reading = async {
             // Presence is read from all pages, and its column may be among the leaves too.
             if looked_at.is_empty()
                 && let Some(wanted) = rows.bits(self.index.row_groups[group].rows as usize)
             {
-                stored.choose_pages((&self.index.pages, group), &leaves, &wanted)?;
+                stored.choose_pages((&self.index.pages, group), &paged, &wanted)?;
             }
-            let all = [&leaves[..], &looked_at].concat();
+            let all = [&paged[..], &looked_at, buckets.as_slice()].concat();
             let (stored, bytes) = self.fetch_pages(group, stored, &all, held).await?;
             let presence = |(field, leaf): &(Field, usize)| -> Result<(FieldRef, ArrayRef)> {
                 Ok((
@@ -278,7 +283,12 @@ impl BlockReader {
             };
             let starts = self.starts_of(columns, group, only).map(Ok);
             let further = presences.iter().map(presence).chain(starts).collect::<Result<_>>()?;
-            let batch = stored.decode(&leaves, rows).map_err(|e| self.undecodable(e))?;
+            let mut batch = stored.decode(&leaves, rows).map_err(|e| self.undecodable(e))?;
+            if let Some(leaf) = buckets {
+                let buckets = stored.decode(&[leaf], Rows::All);
+                let whole = buckets.and_then(|buckets| with_whole_rest(batch, &buckets, rows));
+                batch = whole.map_err(|e| self.undecodable(e))?;
+            }
             Ok((with_columns(batch, further)?, bytes))
         };
         reading.await.map_err(|e: Error| e.context(self.reading()))
@@ -394,6 +404,7 @@ impl BlockReader {
             + starts
             + columns.iter().filter(|it| is_single_key(it)).count() * all * size_of::<i32>()
             + unpacked.unwrap_or(0)
+            + self.bytes_for_rest(group, columns, chosen)
     }
 
     /// Estimates the fetched and the unpacked size of the pages of a chunk that have `rows`. So a read

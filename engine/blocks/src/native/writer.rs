@@ -24,13 +24,17 @@ use parquet::{
     schema::types::ColumnPath,
 };
 use skein_base::error::{Error, Result};
+use skein_catalog::BlockVersion;
 use skein_spans::{
     TraceId,
     columns::AttributeType,
     gather::{OrderedSpans, note_keys},
     large_values::LargeValues,
     lists::ListColumn,
-    rest_by_key::{self, RestByKey, nested},
+    rest_by_key::{
+        self, RestByKey, nested,
+        once::{self, KeyOrder},
+    },
     rest_filter::{GroupValues, RestFilter},
     schema::{AttributeField, Column, NestedScope, RestScope, TextForm},
     schema::{REST_BY_KEY_NAME, REST_NAME},
@@ -107,9 +111,15 @@ pub struct BlockObjects {
     pub end_unix_nano: u64,
 }
 
-/// Encodes `spans`, which may be empty. Cost: some 0.5 to 1.3 µs per span, and memory for the
-/// compressed block and the columns of one row group. Errors: `Internal`.
+/// Encodes `spans` as a block that all releases read. Cost and errors: see [`write_block_up_to`].
 pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
+    write_block_up_to(BlockVersion::V1, spans)
+}
+
+/// Encodes `spans`, which may be empty. The block gets `version` only if that makes it smaller. Cost:
+/// some 0.5 to 1.3 µs per span, and memory for the compressed block and the columns of one row group.
+/// Errors: `Internal`.
+pub fn write_block_up_to(version: BlockVersion, spans: &OrderedSpans) -> Result<BlockObjects> {
     let large_values = LargeValues::of(spans);
     let groups = row_groups(&spans.order.traces, &large_values);
     let (columns, events) = (spans.schema.columns(), spans.schema.event_columns());
@@ -135,8 +145,12 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
     )?;
     let mut dictionaries = DictionaryEncoder::new(&properties);
     let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
+    let stores_once = version >= BlockVersion::V2
+        && spans.len() >= once::SPANS_MIN
+        && copies.contains(&Column::RestByKey);
+    let key_order = stores_once.then(|| KeyOrder::of(spans));
     let (mut found, mut pages) =
-        (Found { large_values, ..Found::new(spans) }, PagePlaces::default());
+        (Found { large_values, key_order, ..Found::new(spans) }, PagePlaces::default());
     for (number, group) in groups.iter().enumerate() {
         let range = rows_of(group);
         let mut writers = factory.create_column_writers(number)?.into_iter().enumerate().peekable();
@@ -167,12 +181,12 @@ pub fn write_block(spans: &OrderedSpans) -> Result<BlockObjects> {
         };
         let (mut values, mut by_key) = (GroupValues::default(), Vec::<(Column, ArrayRef)>::new());
         for (&column, field) in columns.iter().chain(&copies).zip(schema.fields()) {
-            let array = match by_key.iter().position(|copy| copy.0 == column) {
+            let mut array = match by_key.iter().position(|copy| copy.0 == column) {
                 Some(at) => by_key.swap_remove(at).1,
                 None => spans.column(range.clone(), column, &events)?,
             };
             if column != Column::Events || spans.schema.event_rest {
-                by_key.extend(found.note(column, &array, &mut values, &copies)?);
+                by_key.extend(found.note(column, &mut array, &mut values, &copies)?);
             }
             write(field, &slices_of(spans, column, array))?;
         }
@@ -235,7 +249,7 @@ fn note_rest(
 fn finish(
     spans: &OrderedSpans,
     groups: Vec<RowGroup>,
-    found: Found,
+    found: Found<'_>,
     pages: PagePlaces,
     cuts: Vec<u64>,
     data: Bytes,
@@ -256,6 +270,7 @@ fn finish(
         rest_filter: found.rest_filter,
         pages,
         large_values: found.large_values,
+        omitted_rest_bytes: found.omitted_rest_bytes,
     };
     let ids: Vec<TraceId> = traces.iter().map(TraceRows::id).collect();
     Ok(BlockObjects {
@@ -456,7 +471,7 @@ fn attribute_properties(
 
 /// The facts for the index that are collected while the columns are written.
 #[derive(Default)]
-struct Found {
+struct Found<'a> {
     /// The attribute keys that have no column.
     span_keys: BTreeSet<Box<str>>,
     event_keys: BTreeSet<Box<str>>,
@@ -466,9 +481,12 @@ struct Found {
     /// For each resource and each scope, true if a span has it.
     resources: Vec<bool>,
     scopes: Vec<bool>,
+    /// None if the block stores its rare attributes twice.
+    key_order: Option<KeyOrder<'a>>,
+    omitted_rest_bytes: Vec<u64>,
 }
 
-impl Found {
+impl Found<'_> {
     fn new(spans: &OrderedSpans) -> Self {
         Self {
             resources: vec![false; spans.set.resources.len()],
@@ -478,14 +496,16 @@ impl Found {
     }
 
     /// Takes note of a column of a row group. `values` gets its rare attributes, which events must have.
-    /// Returns these grouped by key, if `copies` has a column for that.
+    /// Returns these grouped by key, if `copies` has a column for that. If they are stored only there, the
+    /// column loses them.
     fn note(
         &mut self,
         column: Column,
-        array: &dyn Array,
+        stored: &mut ArrayRef,
         values: &mut GroupValues,
         copies: &[Column],
     ) -> Result<Option<(Column, ArrayRef)>> {
+        let array = stored.clone();
         let has_copy = |scope| copies.contains(&Column::NestedByKey(scope));
         let copy = |scope: NestedScope, rest: &RestByKey<'_>, values: &mut GroupValues| {
             let (buckets, large) = rest.nested_column(array.as_list());
@@ -503,7 +523,13 @@ impl Found {
             Column::Rest => {
                 let (rest, by_key) = (RestByKey::of(array.as_binary()), Column::RestByKey);
                 note_rest(&mut self.span_keys, values, RestScope::Span, &rest);
-                return Ok(copies.contains(&by_key).then(|| (by_key, rest.column())));
+                let Some(order) = &self.key_order else {
+                    return Ok(copies.contains(&by_key).then(|| (by_key, rest.column())));
+                };
+                let once = rest.stored_once(array.as_binary(), order)?;
+                self.omitted_rest_bytes.push(once.omitted_bytes);
+                *stored = once.rest;
+                return Ok(Some((by_key, once.buckets)));
             }
             Column::Events => {
                 let scope = NestedScope::Event;

@@ -148,6 +148,7 @@ impl TempoBlock {
             link_keys: Default::default(),
             rest_filter: Default::default(),
             pages: Default::default(),
+            omitted_rest_bytes: Vec::new(),
         };
         let summary = Summary {
             index,

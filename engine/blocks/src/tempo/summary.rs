@@ -450,6 +450,7 @@ impl<'a> Collector<'a> {
             link_keys: self.link_keys.iter().collect(),
             rest_filter: Default::default(),
             pages: Default::default(),
+            omitted_rest_bytes: Vec::new(),
         };
         let listed = self.spans.values.into_iter().collect();
         Summary { index, schema, groups: self.groups, listed }

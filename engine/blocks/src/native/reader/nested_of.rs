@@ -40,7 +40,7 @@ impl BlockReader {
         if !large.is_empty() {
             let (list, rest) = ([scope.list()], [EventColumn::Rest]);
             let (batch, fetched) =
-                self.read_stored(group, &list, &rest, Rows::Only(&large), held).await?;
+                self.read_stored(group, (&list, &rest), None, Rows::Only(&large), held).await?;
             bytes += fetched;
             keys.add_lists(scope, batch.columns().first(), &large)
                 .map_err(|e| self.undecodable(e))?;

@@ -57,8 +57,11 @@ impl BlockReader {
     pub fn unpacked_bytes(&self, group: usize, columns: &[Column], events: &[EventColumn]) -> u64 {
         let (chunks, mut leaves) = (self.footer.chunks(group), self.leaves_of(columns, events));
         leaves.extend(self.large_value_leaves(group, columns));
+        let rebuilt = self.buckets_for_rest(group, columns);
+        let omitted = rebuilt.map_or(0, |_| self.index.omitted_rest_bytes_in(group));
         let buckets: u64 = self.bucket_pages(group, columns).iter().map(|it| it.1).sum();
-        leaves.iter().fold(buckets, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
+        let further = buckets.saturating_add(omitted);
+        leaves.iter().fold(further, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
     }
 
     /// Returns the places of the chunks that a read of `columns` needs and `held` lacks.
@@ -71,6 +74,7 @@ impl BlockReader {
     ) -> Vec<Range<u64>> {
         let mut leaves = self.leaves_of(&self.in_file(columns), events);
         leaves.extend(self.looked_at(group, &self.presences_of(columns)));
+        leaves.extend(self.buckets_for_rest(group, columns));
         leaves.sort_unstable();
         leaves.dedup();
         let chunks = leaves.iter().map(|&leaf| self.footer.chunks(group)[leaf].range());
@@ -99,8 +103,9 @@ impl BlockReader {
         held: &HeldChunks,
     ) -> Result<Option<StoredColumn<'a>>> {
         let mut columns = self.columns_of(group);
+        let is_whole = self.buckets_for_rest(group, &[column]).is_none();
         let leaf = match self.leaves_of(&[column], events)[..] {
-            [leaf] if columns.is_decoded_here(leaf) => leaf,
+            [leaf] if is_whole && columns.is_decoded_here(leaf) => leaf,
             _ => return Ok(None),
         };
         let fetching = async {

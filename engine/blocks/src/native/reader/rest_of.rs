@@ -1,18 +1,20 @@
-//! Reads single rare attributes from the [copy of the rest](skein_spans::rest_by_key).
+//! Reads the [buckets of rare attributes](skein_spans::rest_by_key): for single keys, and for the rows
+//! that the rest column omits.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, BinaryArray, UInt32Array},
+    array::{Array, ArrayRef, BinaryArray, UInt32Array},
     compute::take,
     datatypes::FieldRef,
+    record_batch::RecordBatch,
 };
 use skein_base::error::{Error, Result};
 use skein_spans::{
     otlp::wire::key_values,
     read::binary_opt,
-    rest_by_key::{KeyEntry, RestBuilder, bucket_of, key_hash},
-    schema::Column,
+    rest_by_key::{KeyEntry, RestBuilder, bucket_of, key_hash, once::whole_rest},
+    schema::{Column, REST_BY_KEY_NAME, REST_NAME},
 };
 
 use super::{BlockReader, HeldChunks, Rows};
@@ -44,8 +46,8 @@ impl BlockReader {
         let mut arrays = Vec::new();
         for hash in hashes {
             let mut builder = RestBuilder::default();
-            let own: Vec<KeyEntry<'_>> =
-                entries.iter().filter(|it| it.0 == hash).map(|it| it.1).collect();
+            let own: Vec<&KeyEntry<'_>> =
+                entries.iter().filter(|it| it.0 == hash).map(|it| &it.1).collect();
             for entry in own {
                 if entry.has_values() {
                     entry
@@ -71,7 +73,22 @@ impl BlockReader {
         Ok((arrays, bytes))
     }
 
-    /// Reads `rows` of a binary column, and adds the fetched bytes to `bytes`.
+    /// Returns the leaf column of the buckets, if `columns` has the rest and this omits rows.
+    pub(super) fn buckets_for_rest(&self, group: usize, columns: &[Column]) -> Option<usize> {
+        let omits = self.index.omitted_rest_bytes_in(group) > 0 && columns.contains(&Column::Rest);
+        omits.then(|| self.footer.leaf(Column::RestByKey)).flatten()
+    }
+
+    /// Estimates the memory for rebuilding the rest of `chosen` rows, if `columns` has it.
+    pub(super) fn bytes_for_rest(&self, group: usize, columns: &[Column], chosen: usize) -> usize {
+        let Some(leaf) = self.buckets_for_rest(group, columns) else { return 0 };
+        let (chunk, all) = (&self.footer.chunks(group)[leaf], self.index.row_groups[group].rows);
+        let rebuilt = self.index.omitted_rest_bytes_in(group).saturating_mul(chosen as u64);
+        // The buckets are unpacked, and then copied to an array.
+        (chunk.bytes + 2 * chunk.unpacked_bytes + rebuilt / u64::from(all.max(1))) as usize
+    }
+
+    /// Reads `rows` of a binary column as it is stored, and adds the fetched bytes to `bytes`.
     pub(super) async fn read_binary(
         &self,
         group: usize,
@@ -85,12 +102,36 @@ impl BlockReader {
         }
         let ranges: Vec<_> = rows.iter().map(|&row| row..row + 1).collect();
         let (batch, fetched) =
-            self.read_stored(group, &[column], &[], Rows::Only(&ranges), held).await?;
+            self.read_stored(group, (&[column], &[]), None, Rows::Only(&ranges), held).await?;
         *bytes += fetched;
         let field = self.schema().field(column, &[]);
         let missing = || Error::data(format!("column {} is missing", field.name()));
         binary_opt(&batch, field.name())?.cloned().ok_or_else(missing)
     }
+}
+
+/// Adds the omitted rows to the rest in `batch`, which has `rows`. `buckets` has all rows. Errors: `Data`,
+/// `Exhausted`.
+pub(super) fn with_whole_rest(
+    batch: RecordBatch,
+    buckets: &RecordBatch,
+    rows: Rows<'_>,
+) -> Result<RecordBatch> {
+    let missing = || Error::data("a column of rare attributes is missing");
+    let stored = binary_opt(&batch, REST_NAME)?.ok_or_else(missing)?;
+    let buckets = binary_opt(buckets, REST_BY_KEY_NAME)?.ok_or_else(missing)?;
+    let whole = match rows {
+        Rows::All => whole_rest(stored, buckets, (0..stored.len()).zip(0..)),
+        Rows::Only(ranges) => {
+            whole_rest(stored, buckets, ranges.iter().cloned().flatten().zip(0..))
+        }
+        Rows::InPlace(wanted) => {
+            whole_rest(stored, buckets, wanted.set_indices().map(|it| (it, it)))
+        }
+    }?;
+    let (schema, mut arrays, _) = batch.into_parts();
+    arrays[schema.index_of(REST_NAME)?] = Arc::new(whole);
+    Ok(RecordBatch::try_new(schema, arrays)?)
 }
 
 /// Returns the `rows` of a column that has all rows of its row group.

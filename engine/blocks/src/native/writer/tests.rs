@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use arrow::{array::Int64Array, record_batch::RecordBatch};
+use arrow::{array::Int64Array, buffer::BooleanBuffer, record_batch::RecordBatch};
 use object_store::memory::InMemory;
 use prost::Message;
 use skein_base::tenant::TenantId;
@@ -13,6 +13,7 @@ use skein_spans::{
     schema::{ColumnPolicy, RareField},
     value::{Value, key_value},
 };
+use skein_testkit::random::{Random, seed};
 
 use super::*;
 use crate::native::{
@@ -60,8 +61,12 @@ fn written(mut builder: SpanBuilder) -> BlockObjects {
 }
 
 async fn opened(builder: SpanBuilder) -> BlockReader {
+    stored(written(builder)).await
+}
+
+async fn stored(objects: BlockObjects) -> BlockReader {
     let store = Arc::new(InMemory::new());
-    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), written(builder)).await;
+    let meta = put_block(&*store, &TenantId::single(), BlockId::random(), objects).await;
     BlockReader::open(store, Arc::new(meta.unwrap())).await.unwrap()
 }
 
@@ -193,4 +198,82 @@ async fn a_link_key_reserves_and_prefetches_only_its_own_values() {
     let chunks = block.chunks_to_hold(0, &small, &[], &held);
     block.hold_chunks(chunks, &mut held).await.unwrap();
     assert_eq!(block.read_rows(0, &small, &[], Rows::All, &held).await.unwrap().1, 0);
+}
+
+/// Returns spans with `keys` rare keys, and a few with lists, repeated keys and large values. The first
+/// trace is a row group of its own.
+fn with_rare_keys(random: &mut Random, spans: usize, keys: u64) -> OrderedSpans {
+    let mut builder = SpanBuilder::default();
+    let (resource, scope) = (builder.resource(None, b""), builder.scope(None, b""));
+    for number in 0..spans as u64 {
+        builder.begin_span();
+        for _ in 0..random.pick(&[0_usize, 1, 2]) {
+            let key: &str = &format!("key{}", random.below(keys));
+            let attributes: Vec<(&str, Value)> = match random.below(500) {
+                0 => vec![("large", Value::Array(vec![Value::from(&*"x".repeat(600))].into()))],
+                1 => vec![(key, Value::Array(vec!["a".into(), "b".into()].into()))],
+                2 => vec![(key, "first".into()), ("other", Value::Nil), (key, "second".into())],
+                3..10 => vec![(key, Value::Int(random.bits() as i64))],
+                value => vec![(key, Value::from(&*format!("value {}", value % 90)))],
+            };
+            for (key, value) in attributes {
+                builder.attribute(&key_value(key, &value).encode_to_vec()).unwrap();
+            }
+        }
+        let trace_id = u128::from(number / 8).to_be_bytes();
+        let fields = SpanFields { trace_id, span_id: number.to_be_bytes(), ..Default::default() };
+        builder.finish_span(resource, scope, &fields);
+    }
+    let mut spans = OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK);
+    spans.order.traces[0].wire_bytes = ROW_GROUP_WIRE_BYTES;
+    spans
+}
+
+#[tokio::test]
+async fn both_versions_return_the_same_rare_attributes() {
+    let mut random = Random::new(seed("both_versions_return_the_same_rare_attributes"));
+    let spans = with_rare_keys(&mut random, once::SPANS_MIN, 400);
+    let [twice, once] =
+        [BlockVersion::V1, BlockVersion::V2].map(|it| write_block_up_to(it, &spans));
+    let (twice, once) = (stored(twice.unwrap()).await, stored(once.unwrap()).await);
+    assert_eq!(
+        [&twice, &once].map(|it| it.index().version()),
+        [BlockVersion::V1, BlockVersion::V2]
+    );
+    let size = |block: &BlockReader| {
+        block.column_size(Column::Rest, &[]).plus(block.column_size(Column::RestByKey, &[])).bytes
+    };
+    assert!(2 * size(&once) < size(&twice), "{} and {} bytes", size(&once), size(&twice));
+    assert!(once.column_size(Column::Rest, &[]).rows > 0, "some rows cannot be omitted");
+
+    let [small, large] =
+        ["key7", "large"].map(|key| Column::RestOf(rest_by_key::key_hash(key.as_bytes())));
+    for group in 0..2 {
+        let all = once.index().row_groups[group].rows as usize;
+        let (ranges, bits) =
+            ([1..2, all / 2..all - 1], BooleanBuffer::collect_bool(all, |_| random.one_in(3)));
+        for rows in [Rows::All, Rows::Only(&ranges), Rows::InPlace(&bits)] {
+            let (columns, held) =
+                ([Column::SpanId, Column::Rest, small, large], HeldChunks::default());
+            let (expected, _) = twice.read_rows(group, &columns, &[], rows, &held).await.unwrap();
+            let (found, _) = once.read_rows(group, &columns, &[], rows, &held).await.unwrap();
+            assert!(found == expected, "row group {group}, {rows:?}");
+        }
+    }
+
+    let (rest, mut held) = ([Column::Rest], HeldChunks::default());
+    once.hold_chunks(once.chunks_to_hold(1, &rest, &[], &held), &mut held).await.unwrap();
+    let (batch, fetched) = once.read_rows(1, &rest, &[], Rows::All, &held).await.unwrap();
+    assert_eq!(fetched, 0);
+    assert!(once.read_bytes(1, &rest, &[], None) >= batch.get_array_memory_size());
+}
+
+#[test]
+fn a_block_with_few_spans_or_few_rare_keys_keeps_version_1() {
+    let mut random = Random::new(seed("a_block_with_few_spans_or_few_rare_keys_keeps_version_1"));
+    for (spans, keys) in [(2_000, 400), (once::SPANS_MIN, 10)] {
+        let spans = with_rare_keys(&mut random, spans, keys);
+        let index = write_block_up_to(BlockVersion::V2, &spans).unwrap().index;
+        assert_eq!(BlockIndex::parse(&index).unwrap().version(), BlockVersion::V1);
+    }
 }

@@ -42,6 +42,9 @@ const SHARED_PAGE_ROWS: u64 = 1 << 16;
 const BATCH_ROWS: u64 = 1 << 22;
 /// The budget counts at least this many bytes per span. Smaller spans leave no room for a table.
 const SPAN_BYTES_MIN: f64 = 30.0;
+/// About the compression ratio of a rest column. The budget counts the rows that a block omits there,
+/// so the table has the same columns for both block versions.
+const REST_COMPRESSION: f64 = 4.0;
 
 /// The resources and scopes of a block, in their stored form.
 #[derive(Debug, Default)]
@@ -190,7 +193,10 @@ impl SpanTableBuilder {
         });
         let span_bytes =
             (meta.data_bytes as f64 / meta.total_spans.max(1) as f64).max(SPAN_BYTES_MIN);
-        self.budget_bytes += span_bytes * frame.len() as f64 * self.limits.span_table_fraction;
+        let omitted =
+            frame.source().block().map_or(0, |it| it.index().omitted_rest_bytes_in(group));
+        let stored_bytes = span_bytes * frame.len() as f64 + omitted as f64 / REST_COMPRESSION;
+        self.budget_bytes += stored_bytes * self.limits.span_table_fraction;
         let bytes = services
             .values()
             .map(|it| it.memory_bytes)
