@@ -499,6 +499,7 @@ const TRACE_STORAGE: Node = Section(&[
             ),
         ]),
     ),
+    ("block_version", Key(OneOf(&["v1", "v2"]))),
     ("blocklist_poll", Key(Duration)),
     ("blocklist_poll_concurrency blocklist_poll_tenant_concurrency", Key(Integer)),
     (

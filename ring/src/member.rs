@@ -27,6 +27,8 @@ const FORGOTTEN_MAX: usize = 16;
 pub struct Own {
     /// The revision of the format and use of rollup tables. 0 if the process reads none.
     pub rollup_tables: u32,
+    /// The newest version of blocks that the process reads.
+    pub block_version: u32,
     /// The jobs that the process does.
     pub roles: Vec<Role>,
     /// The availability zone. Empty if there are no zones.
@@ -79,6 +81,8 @@ pub struct Member {
     pub health: Health,
     /// See [`Own::rollup_tables`].
     pub rollup_tables: u32,
+    /// See [`Own::block_version`].
+    pub block_version: u32,
     /// The id of the write-ahead log that the process writes to the object store. None if it writes
     /// none: only ingesters do.
     pub log: Option<String>,
@@ -146,6 +150,7 @@ impl Member {
             formats: vec![1],
             protocol: 1,
             rollup_tables: 0,
+            block_version: 1,
             proof: String::new(),
             log: None,
             forgotten: Vec::new(),
@@ -191,6 +196,8 @@ impl Member {
             // The first protocol had no key for its number.
             protocol: value(keys::PROTOCOL).parse().unwrap_or(1),
             rollup_tables: value(keys::ROLLUP_TABLES).parse().unwrap_or(0),
+            // The first version had no key for its number.
+            block_version: value(keys::BLOCK_VERSION).parse().unwrap_or(1),
             proof: value(keys::PROOF).to_owned(),
             forgotten: split(value(keys::FORGOTTEN)),
             health: Health::from_gossip(value(keys::HEALTH)),
@@ -214,6 +221,7 @@ fn split(text: &str) -> Vec<String> {
 /// A new key must begin with an ASCII character. Otherwise, chitchat 0.13 panics.
 pub(crate) mod keys {
     pub(crate) const ADDRESS: &str = "address";
+    pub(crate) const BLOCK_VERSION: &str = "block_version";
     pub(crate) const FORGOTTEN: &str = "forgotten";
     pub(crate) const FORMATS: &str = "formats";
     pub(crate) const HEALTH: &str = "health";
@@ -246,6 +254,7 @@ impl OwnKeys {
             (keys::FORMATS, formats.join(",")),
             (keys::PROTOCOL, own.protocol.to_string()),
             (keys::ROLLUP_TABLES, own.rollup_tables.to_string()),
+            (keys::BLOCK_VERSION, own.block_version.to_string()),
             (keys::PROOF, own.proof.clone()),
             (keys::TOKENS, token_count.to_string()),
             (keys::LOG, String::new()),
@@ -308,6 +317,7 @@ mod tests {
             formats: vec![1, 2],
             protocol: 7,
             rollup_tables: 3,
+            block_version: 2,
             proof: "abc".to_owned(),
         };
         let mut own_keys = OwnKeys::new(&own, 16);
@@ -327,7 +337,7 @@ mod tests {
             (own.zone, own.address, own.version)
         );
         assert_eq!((member.protocol, member.proof), (7, own.proof));
-        assert_eq!(member.rollup_tables, 3);
+        assert_eq!((member.rollup_tables, member.block_version), (3, 2));
         assert_eq!(member.formats, [1, 2]);
         assert_eq!(member.log.as_deref(), Some("log-1"));
         assert_eq!(member.sql_revision, 4);
@@ -352,7 +362,7 @@ mod tests {
         assert_eq!(newer.sql_revision, 0);
         assert_eq!(newer.state, InstanceState::Pending);
         assert_eq!((newer.log, newer.protocol), (None, 1));
-        assert_eq!(newer.rollup_tables, 0);
+        assert_eq!((newer.rollup_tables, newer.block_version), (0, 1));
         let greedy = member(&node(&[("tokens", "4000000000"), ("state", "ACTIVE")])).unwrap();
         assert_eq!(greedy.tokens.len(), TOKENS_MAX);
     }

@@ -10,12 +10,12 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_blocks::{
-    native::{put::put_block, writer::write_block},
+    native::{put::put_block, writer::write_block_up_to},
     open_block::OpenBlock,
     tempo::slices::TempoSlices,
 };
 use skein_catalog::{
-    Attempt, Catalog, WalRange,
+    Attempt, BlockVersion, Catalog, WalRange,
     meta::{BlockMeta, delete_unfinished, unpacked_bytes, unpacked_table_bytes},
 };
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
@@ -42,6 +42,10 @@ impl BlockMerger {
     /// Records corrupt blocks in `catalog`.
     pub fn reporting_to(self, catalog: Arc<Catalog>) -> Self {
         Self { catalog: Some(catalog), ..self }
+    }
+
+    fn block_version(&self) -> BlockVersion {
+        self.catalog.as_ref().map_or(BlockVersion::V1, |catalog| catalog.block_version())
     }
 
     /// Records that `input` is corrupt, if this is why it could not be merged.
@@ -136,8 +140,15 @@ impl BlockMerger {
         ids: &mut Vec<BlockId>,
     ) -> Result<BlockMeta> {
         let id = BlockId::random();
-        let part =
-            write_spans(&*self.store, &input.tenant, id, std::mem::take(builder), None).await?;
+        let part = write_spans(
+            &*self.store,
+            &input.tenant,
+            id,
+            std::mem::take(builder),
+            None,
+            self.block_version(),
+        )
+        .await?;
         ids.push(id);
         Ok(part)
     }
@@ -192,7 +203,7 @@ impl BlockMerger {
             let appended = append(&mut builder, &block).await;
             appended.inspect_err(|error| self.report(block.meta(), error))?;
         }
-        write_spans(&*self.store, tenant, output, builder, Some(bytes)).await
+        write_spans(&*self.store, tenant, output, builder, Some(bytes), self.block_version()).await
     }
 }
 
@@ -205,13 +216,14 @@ pub(super) async fn write_spans(
     id: BlockId,
     mut builder: SpanBuilder,
     span_bytes: Option<u64>,
+    version: BlockVersion,
 ) -> Result<BlockMeta> {
     let (objects, unpacked) = skein_base::determinism::spawn_blocking(move || {
         let set = builder.snapshot();
         drop(builder);
         let shared = unpacked_table_bytes(&set.resources) + unpacked_table_bytes(&set.scopes);
         let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
-        (write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
+        (write_block_up_to(version, &OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
     })
     .await
     .map_err(|e| Error::internal("compacting blocks").with_source(e))?;

@@ -18,6 +18,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{
+    BlockVersion, Catalog,
     manifest::Tables,
     poll::{Poller, Reader},
 };
@@ -54,6 +55,9 @@ const GOSSIP_SPEEDUP_MAX: u32 = 2;
 
 /// The deadline for reading the owner records, which all queries of this process wait for.
 const LIST_MAX: Duration = Duration::from_secs(15);
+
+/// A process that has just started may not know all members yet.
+const DISCOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// The cluster as this process sees it.
 #[derive(Clone)]
@@ -112,6 +116,7 @@ pub async fn join(
         formats: vec![FORMAT, FORMAT_WITH_LOG_RECORDS],
         protocol: PROTOCOL,
         rollup_tables: ROLLUP_REVISION,
+        block_version: BlockVersion::V2 as u32,
         proof: admission.own_proof(),
     };
     tracing::info!(name = holder.instance, address = own.address, "joining the cluster");
@@ -200,6 +205,25 @@ pub(super) fn names_of(members: &Membership, role: Role) -> Vec<String> {
 /// merge blocks without regard to roots.
 pub fn has_old_members(members: &Membership) -> bool {
     members.members().iter().any(|member| is_here(member) && member.protocol != PROTOCOL)
+}
+
+/// Allows blocks of the `configured` version whenever all members read it. Unreachable members count,
+/// because they may still serve queries.
+pub(super) fn agree_on_block_version(
+    catalog: &Catalog,
+    members: &Arc<Membership>,
+    configured: BlockVersion,
+    timer_speedup: u32,
+) {
+    let (members, since_joining) = (Arc::downgrade(members), Stopwatch::start());
+    catalog.allow_block_version(move || {
+        let reads_it = |member: &Member| {
+            member.state == InstanceState::Left || member.block_version >= configured as u32
+        };
+        let is_agreed = since_joining.elapsed() >= DISCOVERY_TIME / timer_speedup
+            && members.upgrade().is_some_and(|all| all.members().iter().all(reads_it));
+        if is_agreed { configured } else { BlockVersion::V1 }
+    });
 }
 
 /// Tells the scheduler whether a log waits for a new holder. The holder is the ingester that writes

@@ -24,12 +24,14 @@ pub(crate) async fn copy_without(
     let others = block.index().traces.all().filter(|(id, _)| traces.binary_search(id).is_err());
     let rows: Ranges = others.map(|(_, rows)| rows.start as u64..rows.end as u64).collect();
     let (bytes, mut builder) = (span_bytes(&block), SpanBuilder::default());
+    let version = block.index().version();
     let source: SourceRef = Arc::new(block);
     for group in groups_with(0, &source, &rows) {
         let batch = read_rows(group).await?;
         builder.append_batch(&batch, source.schema(), source.resources(), source.scopes())?;
     }
-    let written = write_spans(&**store, &original.tenant, id, builder, Some(bytes)).await?;
+    let written =
+        write_spans(&**store, &original.tenant, id, builder, Some(bytes), version).await?;
     Ok(BlockMeta {
         created_unix_nano: original.created_unix_nano,
         compaction_level: original.compaction_level,

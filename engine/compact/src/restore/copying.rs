@@ -65,7 +65,9 @@ pub(super) async fn rewrite(
         )?;
     }
     let bytes = span_bytes(&block).saturating_mul(rows.count()) / block.meta().total_spans.max(1);
-    let written = write_spans(&*context.store, &context.tenant, id, builder, Some(bytes)).await;
+    let written =
+        write_spans(&*context.store, &context.tenant, id, builder, Some(bytes), index.version())
+            .await;
     let written = written.map_err(|error| write_error(context, id, error))?;
     Ok(BlockMeta {
         created_unix_nano: original.created_unix_nano,

@@ -236,7 +236,9 @@ impl Patches {
         }
         let id = BlockId::random();
         self.ids.push(id);
-        let meta = write_spans(&*self.store, &self.tenant, id, builder, Some(unpacked)).await?;
+        let version = indexing.runner.catalog.block_version();
+        let meta =
+            write_spans(&*self.store, &self.tenant, id, builder, Some(unpacked), version).await?;
         indexing.runner.release_after(expected).await;
         self.traces += meta.total_traces;
         self.bytes += meta.data_bytes;
