@@ -92,11 +92,8 @@ impl Ingester {
             let (set, records) = (sealed.set.clone(), sealed.log_records.clone());
             let (tenant, id) = (tenant.clone(), sealed.block.id);
             let version = self.catalog.block_version();
-            let encode = move || {
-                Result::Ok((
-                    block_objects(version, set)?,
-                    log_records::encode(&tenant, id, &records)?,
-                ))
+            let encode = move || -> Result<_> {
+                Ok((block_objects(version, set)?, log_records::encode(&tenant, id, &records)?))
             };
             skein_base::determinism::spawn_blocking(encode)
                 .await

@@ -68,6 +68,9 @@ pub struct Essence<'a> {
     links: Vec<((u64, u64), u64)>,
 }
 
+/// See [`SpanContent::details`].
+pub type Details = (SampleRate, logs::Rank, usize, usize);
+
 impl SpanContent {
     /// Returns the fields by which copies are recognised.
     pub fn essence(&self) -> Essence<'_> {
@@ -93,7 +96,7 @@ impl SpanContent {
     /// length of the resource, the scope, the links and the trace state. Compare it only between
     /// copies. The sample rate comes first: a span that was sent again after downsampling is there for
     /// certain, and must not count for other spans too.
-    pub(crate) fn details(&self) -> (SampleRate, logs::Rank, usize, usize) {
+    pub fn details(&self) -> Details {
         let links = self.links.iter().map(|link| link.other.len()).sum::<usize>();
         let state = self.trace_state.as_ref().map_or(0, Vec::len);
         let bytes = self.resource.len() + self.scope.len() + links + state;

@@ -19,7 +19,7 @@ use skein_catalog::ranges::Ranges;
 use skein_spans::{
     append::{parents, with_parent_ids},
     builder::SpanBuilder,
-    sample_rate::SampleRate,
+    content::Details,
     schema::Column,
 };
 use tokio::sync::OnceCell;
@@ -57,7 +57,7 @@ const PARTS_AT_ONCE: usize = 16;
 const SPANS_AT_ONCE: usize = 4096;
 
 /// A hash that duplicates share, and the amount of detail by which one of them is chosen.
-type Content = (u64, (SampleRate, usize, usize));
+type Content = (u64, Details);
 
 /// The parts of one oversized trace in some sources.
 pub struct OversizedTrace<'a> {

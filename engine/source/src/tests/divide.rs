@@ -99,7 +99,7 @@ fn part_of(trace_id: &[u8], parts: usize) -> usize {
 fn bytes_of(part: &PayloadPart) -> &Bytes {
     match &part.payload {
         Payload::Otlp(request) | Payload::Checked { request, .. } => request,
-        Payload::Table { .. } => panic!("a request has become a table"),
+        Payload::Table { .. } | Payload::Logs { .. } => panic!("a request has changed its kind"),
     }
 }
 

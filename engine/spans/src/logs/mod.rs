@@ -56,7 +56,7 @@ pub struct LogCounts {
 }
 
 /// Orders the copies of a span by their logged events. The copy with the union of all others ranks highest.
-pub(crate) type Rank = (usize, i128, Reverse<u128>);
+pub type Rank = (usize, i128, Reverse<u128>);
 
 /// Returns the rank of a span with these events.
 pub(crate) fn rank(events: &[Event]) -> Rank {

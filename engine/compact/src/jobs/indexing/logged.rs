@@ -147,7 +147,7 @@ async fn candidates(
     for object in log_records::list(store, indexing.tenant).await? {
         let read = async move {
             let keys = if is_needed { unless_lost(object.keys(store).await)? } else { Vec::new() };
-            Result::Ok((object, keys))
+            Ok::<_, skein_base::error::Error>((object, keys))
         };
         reads.push(read.boxed());
     }
