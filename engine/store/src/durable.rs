@@ -8,6 +8,7 @@ use std::{
     io::{self, Write},
     ops::Range,
     path::{Path as FilePath, PathBuf},
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -23,6 +24,7 @@ use skein_base::{
     clock::{Clock, SystemClock},
     error,
 };
+use tokio::sync::Mutex;
 
 use crate::{local_listing::Walk, permissions::explained};
 
@@ -40,6 +42,9 @@ const DIRECTORY_TRIES_MAX: usize = 100_000;
 pub struct DurableLocal {
     inner: LocalFileSystem,
     root: PathBuf,
+    /// Lets one task at a time wait for the lock on the root folder. Each waiter blocks a thread, and
+    /// the holder of the lock needs threads of the same pool to finish.
+    replacing: Arc<Mutex<()>>,
 }
 
 impl DurableLocal {
@@ -55,7 +60,7 @@ impl DurableLocal {
         let root = path.canonicalize().map_err(failed)?;
         // A plain delete leaves empty folders, which would be listed as blocks for ever.
         let inner = LocalFileSystem::new_with_prefix(&root)?.with_automatic_cleanup(true);
-        Ok(Self { inner, root })
+        Ok(Self { inner, root, replacing: Arc::default() })
     }
 
     /// Returns true if less than a tenth of the disk of `folder`, and less than 1 GiB, is free.
@@ -107,12 +112,13 @@ impl DurableLocal {
         seen: UpdateVersion,
     ) -> Result<PutResult> {
         let (path, root) = (self.inner.path_to_filesystem(location)?, self.root.clone());
+        let turn = self.replacing.clone().lock_owned().await;
         let lock = Self::blocking({
             let root = root.clone();
             move || {
                 let folder = File::open(root)?;
                 folder.lock()?;
-                Ok(folder)
+                Ok((folder, turn))
             }
         })
         .await?;
@@ -123,7 +129,9 @@ impl DurableLocal {
                 source: "the file has changed since it was read".into(),
             });
         }
-        Self::blocking(move || write_synced(&path, &root, &payload)).await?;
+        // The write keeps the lock, because it goes on even if the caller gives up.
+        let write = move || write_synced(&path, &root, &payload).map(|()| lock);
+        let lock = Self::blocking(write).await?;
         let e_tag = self.inner.head(location).await?.e_tag;
         drop(lock);
         Ok(PutResult { e_tag, version: None })
@@ -372,6 +380,28 @@ mod tests {
             .collect();
         names.sort();
         names
+    }
+
+    #[test]
+    fn conditional_writes_may_outnumber_the_blocking_threads() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.max_blocking_threads(2).enable_time().build().unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let store = DurableLocal::open(folder.path()).unwrap();
+        let written = runtime.block_on(async {
+            let mut writes = Vec::new();
+            for number in 0..8 {
+                let (store, path) = (&store, Path::from(format!("rules/{number}")));
+                store.put(&path, "old".into()).await.unwrap();
+                let e_tag = store.head(&path).await.unwrap().e_tag;
+                let mode = PutMode::Update(UpdateVersion { e_tag, version: None });
+                writes.push(async move { store.put_opts(&path, "new".into(), mode.into()).await });
+            }
+            let all = futures::future::try_join_all(writes);
+            tokio::time::timeout(Duration::from_secs(60), all).await
+        });
+        runtime.shutdown_background();
+        assert_eq!(written.expect("the writes are deadlocked").unwrap().len(), 8);
     }
 
     #[tokio::test]
