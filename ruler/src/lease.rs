@@ -5,7 +5,14 @@
 //! lost the lease cannot overwrite the state of its successor. Saving the state renews the lease.
 //! Between two saves, the holder's [heartbeat](crate::heartbeat) extends it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, UpdateVersion, path::Path};
@@ -20,6 +27,7 @@ use skein_store::{
     checksum, corruption,
     swap::{self, ConditionalWriter, Swap},
 };
+use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{
     roster::Roster,
@@ -30,6 +38,10 @@ use crate::{
 /// A tenant's alerts are not sent while it waits for the store, so this must be well below the
 /// period of sending.
 const STORE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The most tenants that read or write their leases at the same time. After a start or a failover all
+/// of them want to, and thousands of concurrent requests would time out together.
+const CONCURRENT_MAX: usize = 32;
 
 /// Says which process evaluates a tenant's rules, and until when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +98,9 @@ pub(crate) struct Leases {
     /// The duration of a lease.
     pub(crate) seconds: u32,
     writer: ConditionalWriter,
+    turns: Semaphore,
+    /// The number of turns that have ended without an error.
+    successes: AtomicUsize,
     pub(crate) roster: Roster,
 }
 
@@ -103,7 +118,23 @@ impl Leases {
         let (name, run) = (name.unwrap_or_default(), random_uuid().to_string());
         let (folder, process) = (shared_folder.clone().join("rules"), (name.clone(), run.clone()));
         let roster = Roster::new(store.clone(), folder, clock.clone(), process, seconds);
-        Self { store, shared_folder, clock, name, run, seconds, writer, roster }
+        let (turns, successes) = (Semaphore::new(CONCURRENT_MAX), AtomicUsize::new(0));
+        Self { store, shared_folder, clock, name, run, seconds, writer, turns, successes, roster }
+    }
+
+    /// Runs `work` when fewer than [`CONCURRENT_MAX`] others are running. It waits as long as the store
+    /// answers these. Errors: those of `work`, and `Unavailable` if the store hangs.
+    async fn in_turn<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut waiting = pin!(self.turns.acquire());
+        let _turn = loop {
+            let before = self.successes.load(Relaxed);
+            match timeout(STORE_TIMEOUT, &mut waiting).await {
+                Ok(turn) => break turn,
+                Err(_) if self.successes.load(Relaxed) == before => return Err(timed_out()),
+                Err(_) => {}
+            }
+        };
+        work.await.inspect(|_| _ = self.successes.fetch_add(1, Relaxed))
     }
 
     /// Returns true in a single process, which has nobody to take over from it.
@@ -149,6 +180,10 @@ impl Leases {
     /// Takes the lease if it is free. Cost: one request, and one more if it is free. Errors: those
     /// of the store. A single process takes the lease even if it cannot write.
     pub(crate) async fn take(&self, tenant: &TenantId, claim: Claim) -> Result<Taking> {
+        self.in_turn(self.take_now(tenant, claim)).await
+    }
+
+    async fn take_now(&self, tenant: &TenantId, claim: Claim) -> Result<Taking> {
         let (path, now) = (self.path(tenant)?, time::now(&*self.clock));
         let object = match in_time(swap::read(&*self.store, &path)).await {
             Err(error) if error.kind() == ErrorKind::StoreDenied && self.is_alone() => None,
@@ -214,7 +249,7 @@ impl Leases {
             }
             Ok(self.write(&path, state, until, object.map(|it| it.version)).await? == Swap::Done)
         };
-        in_time(save).await
+        self.in_turn(in_time(save)).await
     }
 
     /// Removes the object of a tenant that has neither rules nor messages.
@@ -228,7 +263,7 @@ impl Leases {
                 _ => Ok(()),
             }
         };
-        in_time(remove).await
+        self.in_turn(in_time(remove)).await
     }
 
     fn is_of_other(&self, path: &Path, bytes: &[u8]) -> bool {
@@ -253,8 +288,11 @@ impl Leases {
 }
 
 pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    let late = |_| Err(Error::unavailable("the object store request timed out"));
-    tokio::time::timeout(STORE_TIMEOUT, work).await.unwrap_or_else(late)
+    timeout(STORE_TIMEOUT, work).await.unwrap_or_else(|_| Err(timed_out()))
+}
+
+fn timed_out() -> Error {
+    Error::unavailable("the object store request timed out")
 }
 
 pub(crate) fn encode(saved: &impl Serialize) -> Result<Vec<u8>> {
@@ -273,6 +311,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use object_store::memory::InMemory;
     use skein_base::clock::TestClock;
+    use skein_testkit::faults::FaultyStore;
 
     use super::*;
     use crate::{doubles::rule, evaluation::RuleState};
@@ -302,6 +341,41 @@ mod tests {
 
     fn tenant() -> TenantId {
         TenantId::parse("it's*(1)").unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_tenants_take_turns_and_give_up_if_the_store_hangs() {
+        for hangs in [false, true] {
+            let store = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
+            let leases = Cluster { store: store.clone(), clock: Arc::default() }.start(Some("a"));
+            let tenants: Vec<TenantId> = (0..10 * CONCURRENT_MAX)
+                .map(|it| TenantId::parse(&format!("t{it}")).unwrap())
+                .collect();
+            store.hold(|_, _| true);
+            let taking = futures::future::join_all(tenants.iter().map(|it| leases.take(it, FIRST)));
+            let watching = async {
+                tokio::time::sleep(STORE_TIMEOUT / 2).await;
+                assert_eq!(store.waiting(), CONCURRENT_MAX);
+                if !hangs {
+                    store.release();
+                }
+            };
+            let began = tokio::time::Instant::now();
+            let (results, ()) = tokio::join!(taking, watching);
+            assert!(results.iter().all(|it| it.is_err() == hangs));
+            assert!(began.elapsed() <= 3 * STORE_TIMEOUT, "{:?}", began.elapsed());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_queue_does_not_time_out_while_it_moves() {
+        let leases = Cluster::new().start(Some("a"));
+        let slow = || async {
+            tokio::time::sleep(STORE_TIMEOUT / 2).await;
+            Ok::<_, Error>(())
+        };
+        let all = (0..10 * CONCURRENT_MAX).map(|_| leases.in_turn(slow()));
+        assert_eq!(futures::future::try_join_all(all).await.unwrap().len(), 10 * CONCURRENT_MAX);
     }
 
     fn one_rule() -> TenantState {
