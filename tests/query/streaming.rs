@@ -93,6 +93,9 @@ impl Held {
     fn start() -> Self {
         let mut settings = nothing_is_cut();
         merge(&mut settings, parts_at_once());
+        // This allows two partitions on any machine. A third would have no block to read, and its
+        // early end would cause a first part without spans.
+        merge(&mut settings, json!({ "memory": { "limit_bytes": 256 << 20 } }));
         let mut server = Server::start(settings);
         send(&server, filled(traces(OLD, "old")));
         server.client().flush();
