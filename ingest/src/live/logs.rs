@@ -20,7 +20,7 @@ const EVICTION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accounts for the records of one head block.
 #[derive(Debug)]
-pub struct LogAccount {
+pub(super) struct LogAccount {
     tenant: TenantId,
     metrics: LogRecordMetrics,
     waiting: WaitingShare,

@@ -64,9 +64,12 @@ fn generate(random: &mut Random, rounds: usize) -> (Vec<Round>, Vec<Span>) {
         let mut enriched = span.clone();
         // The rounds of a span and its records are mostly near each other.
         let near = random.index(rounds);
-        let round = |random: &mut Random| match random.one_in(3) {
-            true => random.index(rounds),
-            false => (near + random.index(2)).min(rounds - 1),
+        let round = |random: &mut Random| {
+            if random.one_in(3) {
+                random.index(rounds)
+            } else {
+                (near + random.index(2)).min(rounds - 1)
+            }
         };
         for number in 0..random.below(4) {
             let (body, time) = (format!("record {number}"), start + 100 * number + 300);
