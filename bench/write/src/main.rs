@@ -7,11 +7,13 @@
 //! | module | job |
 //! |---|---|
 //! | `corpus` | reads the requests of a file |
+//! | `logs` | generates log records for its spans |
 //! | `pipeline` | assembles and runs the stages |
 //! | `usage` | measures CPU time and page faults |
 //! | `stored` | lists the stored bytes by column and by structure |
 
 mod corpus;
+mod logs;
 mod pipeline;
 mod stored;
 mod usage;
@@ -23,6 +25,7 @@ use skein_base::error::{Error, Result};
 
 use crate::{
     corpus::Corpus,
+    logs::Logs,
     pipeline::{Pipeline, Stage},
     usage::Usage,
 };
@@ -41,6 +44,12 @@ struct Arguments {
     /// The memory limit of the simulated process in MiB. It decides the size of blocks and jobs.
     #[arg(long, default_value_t = 2048, value_parser = value_parser!(u64).range(64..=1 << 20))]
     memory: u64,
+    /// Also send a kept log record for one span in N.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    logs: Option<u64>,
+    /// For each of those, send N records whose spans were sampled away.
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "logs")]
+    unmatched: u8,
     /// Keep the WAL and the blocks in this new directory.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -74,13 +83,23 @@ async fn run(arguments: &Arguments) -> Result<()> {
     };
     let start_unix_nano = corpus.end_unix_nano.saturating_sub(skein_base::clock::nanos(length));
     let mut pipeline = Pipeline::open(&directory, arguments.memory << 20, start_unix_nano).await?;
+    let mut logs = arguments.logs.map(|spans| Logs::new(spans, arguments.unmatched.into()));
     for request in corpus.requests()? {
-        let pushed = pipeline.push(request?).await?;
+        let request = request?;
+        if let Some(logs) = &mut logs
+            && let Some(records) = logs.of(&request)?
+        {
+            pipeline.push_logs(&records).await?;
+        }
+        let pushed = pipeline.push(request).await?;
         pipeline.pass_time(length.mul_f64(pushed as f64 / spans)).await?;
     }
     pipeline.settle().await?;
 
     println!("{} spans, peak memory {} MB\n", corpus.spans, usage::peak_bytes() / 1_000_000);
+    if pipeline.refused_requests > 0 {
+        println!("{} requests of log records were refused\n", pipeline.refused_requests);
+    }
     println!("per span     CPU µs  of it kernel  faults/1000  bytes written");
     let row = |name: &str, usage: Usage, bytes: u64| {
         let micros = |time: Duration| time.as_secs_f64() * 1e6 / spans;

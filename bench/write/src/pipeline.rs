@@ -6,12 +6,13 @@ use bytes::Bytes;
 use prometheus::Registry;
 use skein_base::{
     clock::TestClock,
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
 use skein_catalog::{BlockVersion, Catalog, CatalogMetrics, poll::Poller};
 use skein_compact::{CompactionSettings, Scheduler, SchedulerParts, jobs::JobRunner};
 use skein_ingest::{
+    foreign::logs,
     identity::log_id,
     ingester::{Ingester, IngesterHandle, IngesterSettings},
     ingester_metrics::IngesterMetrics,
@@ -73,6 +74,7 @@ pub(crate) struct Pipeline {
     store_metrics: StoreMetrics,
     ingest_metrics: Arc<Metrics>,
     costs: [Cost; Stage::ALL.len()],
+    pub(crate) refused_requests: u64,
     /// Ends a blocking task. While it runs, Tokio's paused time moves only in `pass_time`.
     _hold_time: mpsc::Sender<()>,
 }
@@ -120,21 +122,35 @@ impl Pipeline {
             store_metrics,
             ingest_metrics,
             costs: Default::default(),
+            refused_requests: 0,
             _hold_time,
         })
     }
 
     /// Ingests a request, and returns its number of spans.
     pub(crate) async fn push(&mut self, request: Bytes) -> Result<u64> {
+        self.ingest(|| Ok(Payload::Otlp(request))).await
+    }
+
+    /// Ingests a request of log records. One that is refused for lack of memory is not sent again.
+    pub(crate) async fn push_logs(&mut self, request: &[u8]) -> Result<()> {
+        let payload = || Ok(Payload::of_logs(&logs::convert(request, 0)?.encoded));
+        match self.ingest(payload).await {
+            Err(error) if error.kind() == ErrorKind::Exhausted => self.refused_requests += 1,
+            other => drop(other?),
+        }
+        Ok(())
+    }
+
+    async fn ingest(&mut self, payload: impl FnOnce() -> Result<Payload>) -> Result<u64> {
         let (process, thread) = (Usage::of_process(), Usage::of_thread());
-        let payload = Payload::Otlp(request);
-        let pushed = self.ingester.push(&self.tenant, payload, SpanMetrics::Skip).await?;
+        let pushed = self.ingester.push(&self.tenant, payload()?, SpanMetrics::Skip).await;
         // Only the writer of the WAL runs beside this thread.
         let decoding = Usage::of_thread() - thread;
         self.add(Stage::Decode, decoding, 0);
         self.add(Stage::Wal, Usage::of_process() - process - decoding, 0);
         self.costs[Stage::Wal as usize].bytes = self.ingest_metrics.wal.appended_bytes.get();
-        Ok(pushed.spans)
+        Ok(pushed?.spans)
     }
 
     /// Moves the clock, and runs the flushes and compaction cycles that become due.
