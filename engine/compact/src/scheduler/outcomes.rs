@@ -175,14 +175,19 @@ impl Outcomes<'_> {
         Ok(Ending::Applied)
     }
 
-    /// Returns false for a job that a hold forbids, and for a downsampling job that the rules or the
-    /// single kept traces no longer ask for.
+    /// Returns false for a job that a hold forbids or that has applied a cancelled request, and for a
+    /// downsampling job that the rules or the single kept traces no longer ask for.
     async fn is_still_due(
         &mut self,
         pass: &Pass<'_>,
         job: &Job,
         outcome: &Outcome,
     ) -> Result<bool> {
+        // A cancellation that had nothing to roll back leaves the epoch as it is.
+        let in_force = self.deletions.ids();
+        if outcome.rewritten().iter().any(|(id, ..)| !in_force.contains(id)) {
+            return Ok(false);
+        }
         let Work::Downsample { segment, stage_nanos, rules, .. } = &job.work else {
             let is_purge = matches!(Kind::of(&job.work), Kind::Purge | Kind::Clean);
             return Ok(!is_purge || pass.may_commit(Destruction::Purge).await?);

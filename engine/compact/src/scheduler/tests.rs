@@ -440,6 +440,34 @@ async fn a_marker_counts_until_readers_know_of_the_block_that_replaces_its_own()
 }
 
 #[tokio::test]
+async fn a_job_that_ends_after_its_request_was_cancelled_deletes_nothing() {
+    let world = Schedulers::new();
+    world.ingest(0..10, 1).await;
+    world.ingest(10..20, 1).await;
+    let deletion = Deletion {
+        id: id(1),
+        action: Action::Delete,
+        query: None,
+        traces: vec![3],
+        times: std::iter::once(0..u64::MAX).collect(),
+        receipt: Receipt::default(),
+    };
+    deletions::create(&*world.store, &tenant(), &deletion).await.unwrap();
+    // The tenant has no manifest yet, so neither has the checkpoint.
+    let process = world.start();
+    process.plan().await;
+    let job = process.next("w").unwrap();
+    process.runner.run(&job).await.unwrap();
+    cancellation::cancel(&*world.store, &tenant(), id(1), None, world.now()).await.unwrap();
+    process.plan().await;
+    let stored = deletions::read(&*world.store, &tenant(), id(1)).await.unwrap().unwrap();
+    assert!(stored.receipt.is_undone());
+    assert!(process.scheduler.0.receive(job.id, Progress::Succeeded));
+    process.cycle().await;
+    assert_eq!(world.rows().await, (20, 0));
+}
+
+#[tokio::test]
 async fn of_two_schedulers_with_the_same_indexing_one_discards_its_objects() {
     let world = Schedulers::new();
     let processes = [world.start(), world.start()];
