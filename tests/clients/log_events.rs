@@ -108,9 +108,9 @@ mod system {
             "GET /caught/<kind>: exception ERROR FileNotFoundError (stack) failed to reserve the item",
             "GET /caught/<kind>: exception ERROR OutOfStock (stack) failed to reserve the item",
             // These arrive both ways, and the record has another message or a shorter type.
-            "GET /unhandled/<kind>: exception KeyError (stack)",
-            "GET /unhandled/<kind>: exception FileNotFoundError (stack)",
-            "GET /unhandled/<kind>: exception __main__.OutOfStock (stack)",
+            "GET /unhandled/<kind>: exception ERROR KeyError (stack) Exception on /unhandled/key [GET]",
+            "GET /unhandled/<kind>: exception ERROR FileNotFoundError (stack) Exception on /unhandled/os [GET]",
+            "GET /unhandled/<kind>: exception ERROR __main__.OutOfStock (stack) Exception on /unhandled/own [GET]",
             "GET /warn: log WARN only 3 teapots left",
         ];
         let messages = [
@@ -129,7 +129,7 @@ mod system {
             "caught in a field: exception error OutOfStock (stack) failed to reserve the item",
         ];
         let rest = [
-            "recorded and logged: exception RangeError (stack)",
+            "recorded and logged: exception error RangeError (stack) failed to reserve the item",
             "warn: log warn only 3 teapots left",
         ];
         assert_eq!(events(&server, "python"), [&of_flask[..], &messages[..]].concat());

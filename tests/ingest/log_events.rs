@@ -205,6 +205,7 @@ fn records_become_events_at_once_and_the_others_are_counted() {
     caught.push(attribute("exception.stacktrace", text("KeyError: 'cart'\n")));
     caught.push(integer("log.severity_number", 6));
     let thrown = [("exception.type", "RangeError"), ("exception.stacktrace", "at cart.js:3")];
+    span.events[0].attributes.push(integer("skein.log.time", START as i64 + 89));
     span.events.extend([
         event(10, "log", low),
         event(20, "exception", caught),
@@ -225,10 +226,10 @@ fn records_become_events_at_once_and_the_others_are_counted() {
     check(&server, "live");
     let client = server.client();
     let reasons = ["below_severity", "not_sampled", "no_span_id", "duplicate"];
-    assert_eq!(reasons.map(|reason| dropped(client, reason)), [1, 1, 1, 2]);
+    assert_eq!(reasons.map(|reason| dropped(client, reason)), [1, 1, 1, 1]);
     let totals = ["received_total", "attached_total", "waiting"];
     let totals = totals.map(|name| client.metric(&format!("skein_log_records_{name}")));
-    assert_eq!(totals, [Some(11.0), Some(6.0), Some(0.0)]);
+    assert_eq!(totals, [Some(11.0), Some(7.0), Some(0.0)]);
     assert_eq!(client.metric("tempo_distributor_spans_received_total"), Some(1.0));
     server.kill();
     server.restart();
@@ -242,7 +243,7 @@ fn records_become_events_at_once_and_the_others_are_counted() {
 }
 
 #[test]
-fn a_span_keeps_its_most_severe_records() {
+fn a_span_keeps_its_most_severe_and_latest_records() {
     let server = Server::start(settings());
     let span = otlp::span(trace_id(1), 1, 0, "GET", START, 100);
     let at = |time: u64, severity: u8| {
@@ -251,10 +252,10 @@ fn a_span_keeps_its_most_severe_records() {
     send_logs(server.client(), &Vec::from_iter((100..300).map(|time| at(time, 13))));
     send_spans(server.client(), std::slice::from_ref(&span));
     server.client().run_indexing();
-    send_logs(server.client(), &[at(400, 17), at(1, 13), at(500, 13)]);
+    send_logs(server.client(), &[at(2, 17), at(1, 13), at(500, 13)]);
     server.client().run_indexing();
     let times = stored(server.client(), &span).into_iter().map(|it| it.time_unix_nano - START);
-    let expected: Vec<u64> = [1].into_iter().chain(100..226).chain([400]).collect();
+    let expected: Vec<u64> = [2].into_iter().chain(174..300).chain([500]).collect();
     assert_eq!(times.collect::<Vec<_>>(), expected);
     assert_eq!(dropped(server.client(), "too_many_events"), 203 - 128);
 }

@@ -15,7 +15,7 @@ use arrow::array::StringArray;
 use super::{
     attributes::AttributeChunk,
     columns::{AttributeColumn, BytesColumn},
-    event::{Attributes, Event},
+    event::{Attributes, Event, Pair},
     gather::any_value,
     logs,
     otlp::wire::{Fields, KeyValue},
@@ -64,7 +64,7 @@ pub struct Essence<'a> {
     resource: Attributes,
     scope: Vec<(u32, Vec<u8>)>,
     attributes: &'a Attributes,
-    events: Vec<(u64, &'a str, &'a Attributes)>,
+    events: Vec<(u64, &'a str, Vec<&'a Pair>)>,
     links: Vec<((u64, u64), u64)>,
 }
 
@@ -86,7 +86,7 @@ impl SpanContent {
             scope: sorted_fields(split(&self.scope).0.unwrap_or_default()),
             attributes: &self.attributes,
             events: events
-                .map(|event| (event.time_unix_nano, &*event.name, &event.attributes))
+                .map(|event| (event.time_unix_nano, &*event.name, event.sent_attributes()))
                 .collect(),
             links: self.links.iter().map(|link| (link.trace_id, link.span_id)).collect(),
         }

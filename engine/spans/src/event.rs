@@ -3,7 +3,8 @@
 use crate::otlp::wire::{AnyValue, Fields, KeyValue, WireError, write_bytes_field, write_varint};
 
 /// Pairs of key and `AnyValue` message, sorted by key.
-pub(crate) type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
+pub(crate) type Attributes = Vec<Pair>;
+pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
 /// An event of a span.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,8 +52,12 @@ impl Event {
 
     /// Returns the first value of an attribute.
     pub(crate) fn attribute(&self, key: &str) -> Option<AnyValue<'_>> {
-        let (_, value) = self.attributes.iter().find(|(own, _)| own == key.as_bytes())?;
-        AnyValue::parse(value).ok()
+        AnyValue::parse(self.attribute_bytes(key)?).ok()
+    }
+
+    /// Returns it as an `AnyValue` message.
+    pub(crate) fn attribute_bytes(&self, key: &str) -> Option<&[u8]> {
+        self.attributes.iter().find(|(own, _)| own == key.as_bytes()).map(|(_, value)| &value[..])
     }
 
     /// Returns the value of a string attribute, or nothing.

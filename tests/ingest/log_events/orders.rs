@@ -61,7 +61,7 @@ fn generate(random: &mut Random, rounds: usize) -> (Vec<Round>, Vec<Span>) {
                 ..Event::default()
             });
         }
-        let mut enriched = span.clone();
+        let (mut enriched, mut both_ways) = (span.clone(), Vec::new());
         // The rounds of a span and its records are mostly near each other.
         let near = random.index(rounds);
         let round = |random: &mut Random| {
@@ -85,17 +85,26 @@ fn generate(random: &mut Random, rounds: usize) -> (Vec<Round>, Vec<Span>) {
             for request in 0..1 + usize::from(random.one_in(3)) {
                 all[round(random)].records[request].push(record(&span, fields.clone()));
             }
-            if message != Some("both ways") || span.events.is_empty() {
-                attributes.extend([attribute("log.body", text(&body)), integer("skein.log", 0)]);
-                attributes.push(integer("log.severity_number", 17));
-                let name = if message.is_some() { "exception" } else { "log" }.into();
-                enriched.events.push(Event {
-                    time_unix_nano: time,
-                    name,
-                    attributes,
-                    ..Event::default()
-                });
+            attributes.extend([attribute("log.body", text(&body)), integer("skein.log", 0)]);
+            attributes.push(integer("log.severity_number", 17));
+            let name = if message.is_some() { "exception" } else { "log" }.into();
+            if message == Some("both ways") && !span.events.is_empty() {
+                both_ways.push(enriched.events.len());
             }
+            enriched.events.push(Event {
+                time_unix_nano: time,
+                name,
+                attributes,
+                ..Event::default()
+            });
+        }
+        // The recorded exception takes the nearest of its records.
+        let distance = |at: &usize| enriched.events[*at].time_unix_nano.abs_diff(start + 400);
+        if let Some(at) = both_ways.into_iter().min_by_key(distance) {
+            let mut nearest = enriched.events.remove(at);
+            nearest.attributes.retain(|it| it.key != "skein.log");
+            nearest.attributes.push(integer("skein.log.time", nearest.time_unix_nano as i64));
+            enriched.events[0].attributes = nearest.attributes;
         }
         // Some spans are sampled away, and some are sent again.
         let copies = random.pick(&[0, 1, 1, 1, 2, 3]);

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use arrow::array::StringArray;
 use hashbrown::{HashMap, HashSet};
 
-use super::{LogCounts, LogRecords, MARK, SpanKey, attach, unite};
+use super::{LogCounts, LogRecords, MARK, RECORD_TIME, SpanKey, merge::SpanEvents, unite};
 use crate::{
     TraceId,
     attributes::{AttributeChunk, AttributeTable},
@@ -105,13 +105,15 @@ impl SpanBuilder {
                 own.push(Event::parse(event)?);
             }
         }
-        // An exported span comes with logged events. They are in the columns already, so it needs a copy.
-        if own.iter().any(Event::is_logged) {
+        // The span's events are in the columns already, so a change to them needs a copy. An exported span
+        // comes with logged events.
+        let records = self.logs.waiting.get(span.key());
+        if own.iter().any(|it| it.record_time().is_some() || records.iter().any(|r| it.takes(r))) {
             return Ok(());
         }
-        let (mut logged, records) = (Vec::new(), self.logs.waiting.take(span.key()));
-        self.logs.counts += attach(&own, &mut logged, records.unwrap_or_default());
-        let bytes = self.push_events(&logged);
+        let mut events = SpanEvents::of(&own);
+        self.logs.counts += events.add(self.logs.waiting.take(span.key()).unwrap_or_default());
+        let bytes = self.push_events(&events.logged);
         span.wire_bytes += bytes;
         self.logs.counts.added_bytes += bytes as u64;
         Ok(())
@@ -182,57 +184,29 @@ impl SpanBuilder {
         for mut copies in spans {
             copies.sort_by_cached_key(|(content, _)| content.details());
             let Some((richest, row)) = copies.pop() else { continue };
-            let (mut logged, own): (Vec<_>, Vec<_>) =
-                richest.events.iter().cloned().partition(Event::is_logged);
-            let mut added = 0;
+            let (mut events, mut added) = (SpanEvents::of(&richest.events), 0);
             for (poorer, row) in copies {
-                let more = poorer.events.iter().filter(|it| it.is_logged()).cloned().collect();
-                added += unite(&mut logged, more).attached;
+                added += unite(&mut events.logged, SpanEvents::of(&poorer.events).logged).attached;
                 self.logs.superseded.insert(row);
             }
-            let counts = attach(&own, &mut logged, std::mem::take(&mut records));
+            let counts = events.add(std::mem::take(&mut records));
             self.logs.counts += counts;
             if added + counts.attached > 0 {
-                self.append_copy(set, row, &richest.events, &logged);
+                self.append_copy(set, row, &richest.events, &events.merged());
                 self.logs.superseded.insert(row);
             }
         }
     }
 
-    /// Appends a copy of a row, whose events are `events`, with `logged` in place of its logged events.
-    fn append_copy(
-        &mut self,
-        set: &SpanSet,
-        (chunk, row): RowRef,
-        events: &[Event],
-        logged: &[Event],
-    ) {
+    /// Appends a copy of a row, with the events `new` in place of `old`.
+    fn append_copy(&mut self, set: &SpanSet, (chunk, row): RowRef, old: &[Event], new: &[Event]) {
         let (chunk, at) = (&*set.chunks[chunk as usize], row as usize);
         self.begin_span();
         let to = self.next_row();
         copy_attributes(&mut self.attributes, to, &set.attributes, &chunk.attributes, row);
-        let mut wire_bytes = chunk.wire_bytes[at] as usize;
-        for (from, event) in entries_of(&chunk.events.spans, row).zip(events) {
-            if event.is_logged() {
-                wire_bytes = wire_bytes.saturating_sub(event.wire_bytes());
-                continue;
-            }
-            self.begin_event();
-            let (to, own) = (self.next_event_row(), &chunk.events.attributes);
-            copy_attributes(
-                &mut self.event_attributes,
-                to,
-                &set.event_attributes,
-                own,
-                from as u32,
-            );
-            self.finish_event(
-                event.time_unix_nano,
-                event.name.as_bytes(),
-                event.dropped_attributes,
-            );
-        }
-        wire_bytes += self.push_events(logged);
+        let old_bytes = old.iter().map(Event::wire_bytes).sum();
+        let wire_bytes =
+            (chunk.wire_bytes[at] as usize).saturating_sub(old_bytes) + self.push_events(new);
         let links = &chunk.links;
         for link in entries_of(&links.spans, row) {
             let trace = TraceId::from_halves(links.trace_id_high[link], links.trace_id_low[link]);
@@ -302,13 +276,15 @@ fn bytes_of(column: &BytesColumn, row: u32) -> &[u8] {
     column.rows.binary_search(&row).map_or(&[], |at| column.get(at))
 }
 
-/// Returns the numbers of the logged events of a chunk. A block may have the mark in its rest.
+/// Returns the numbers of the logged and merged events of a chunk. A block may have the mark in its rest.
 fn logged_events<'a>(set: &'a SpanSet, chunk: &'a SpanChunk) -> impl Iterator<Item = u32> + 'a {
     let AttributeChunk { columns, rest, .. } = &chunk.events.attributes;
-    let marks = columns.iter().filter(|it| &*set.event_attributes[it.id as usize].0.key == MARK);
+    let is_mark = |key: &[u8]| key == MARK.as_bytes() || key == RECORD_TIME.as_bytes();
+    let key = |id: usize| set.event_attributes[id].0.key.as_bytes();
+    let marks = columns.iter().filter(move |it| is_mark(key(it.id as usize)));
     let may_be_in_rest = memchr::memmem::find(&rest.bytes, MARK.as_bytes()).is_some();
     let in_rest = (0..if may_be_in_rest { rest.rows.len() } else { 0 })
-        .filter(|&at| key_values(rest.get(at), 1).any(|pair| pair.key == MARK.as_bytes()));
+        .filter(move |&at| key_values(rest.get(at), 1).any(|pair| is_mark(pair.key)));
     marks.flat_map(|column| column.rows.iter().copied()).chain(in_rest.map(|at| rest.rows[at]))
 }
 

@@ -7,9 +7,11 @@
 //! |---|---|
 //! | this one | which events a span ends up with. The result does not depend on the order of arrival |
 //! | `records` | [`LogRecords`]: events by span, and their encoding for the WAL and the object store |
+//! | `merge` | one event for an exception that is both recorded and logged |
 //! | `attach` | gives the spans of a builder their events |
 
 mod attach;
+mod merge;
 mod records;
 
 use std::cmp::Reverse;
@@ -21,6 +23,8 @@ use crate::event::Event;
 /// The integer attribute that marks a logged event. It numbers the records that a sender has
 /// written for one span at the same time, such as the messages of a prompt.
 pub const MARK: &str = "skein.log";
+/// The integer attribute of a span's own event into which a record is merged: the time of that record.
+pub const RECORD_TIME: &str = "skein.log.time";
 /// The attribute with the body of the record.
 pub const BODY: &str = "log.body";
 /// The attribute with the severity of the record, from 1 (`TRACE`) to 24 (`FATAL4`).
@@ -35,7 +39,8 @@ pub const EXCEPTION_MESSAGE: &str = "exception.message";
 /// The attribute with its stack trace.
 pub const EXCEPTION_STACKTRACE: &str = "exception.stacktrace";
 
-/// The most logged events of a span. The most severe ones stay, and of these the earliest.
+/// The most logged events of a span. The most severe ones stay, and of these the latest, such as
+/// the answer of a model.
 pub const EVENTS_PER_SPAN_MAX: usize = 128;
 
 /// The severities that count for a record without one: `ERROR` for an exception, otherwise `INFO`.
@@ -45,7 +50,7 @@ const DEFAULT_SEVERITY: i64 = 9;
 /// What has become of log records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogCounts {
-    /// The records that became events.
+    /// The records that became events, or were merged into one.
     pub attached: u64,
     /// The records that were sent before, or that repeat one of the span's own events.
     pub duplicates: u64,
@@ -56,14 +61,18 @@ pub struct LogCounts {
 }
 
 /// Orders the copies of a span by their logged events. The copy with the union of all others ranks highest.
-pub type Rank = (usize, i128, Reverse<u128>);
+pub type Rank = (usize, i128, u128, i128);
 
 /// Returns the rank of a span with these events.
 pub(crate) fn rank(events: &[Event]) -> Rank {
-    let logged = || events.iter().filter(|event| event.is_logged());
-    let severities = logged().map(|event| i128::from(event.severity())).sum();
-    let times = logged().map(|event| u128::from(event.time_unix_nano)).sum();
-    (logged().count(), severities, Reverse(times))
+    let mut rank = Rank::default();
+    for (event, time) in events.iter().filter_map(|it| Some((it, it.record_time()?))) {
+        rank.0 += 1;
+        rank.1 += i128::from(event.severity());
+        rank.2 += u128::from(time);
+        rank.3 += i128::from(event.integer(MARK).unwrap_or(0));
+    }
+    rank
 }
 
 impl Event {
@@ -83,11 +92,18 @@ impl Event {
         self.integer(SEVERITY_NUMBER).unwrap_or_else(implied)
     }
 
-    /// Returns true if both events are the same record. A resent record may have another [`MARK`].
+    /// Returns true if both events are the same record. A resent record may have another [`MARK`], and
+    /// one that was merged has kept only its body.
     fn is_same_record(&self, other: &Self) -> bool {
+        if self.time_unix_nano != other.time_unix_nano {
+            return false;
+        }
+        if self.is_exception() && other.is_exception() {
+            return self.attribute_bytes(BODY) == other.attribute_bytes(BODY)
+                && (self.is_same_exception(other) || other.is_same_exception(self));
+        }
         let is_content = |(key, _): &&(Vec<u8>, Vec<u8>)| key != MARK.as_bytes();
-        self.time_unix_nano == other.time_unix_nano
-            && self.name == other.name
+        self.name == other.name
             && self
                 .attributes
                 .iter()
@@ -148,7 +164,7 @@ fn unite(known: &mut Vec<Event>, more: Vec<Event>) -> LogCounts {
     });
     let mut by_severity: Vec<usize> = (0..all.len()).collect();
     if all.len() > EVENTS_PER_SPAN_MAX {
-        by_severity.sort_by_cached_key(|&at| Reverse(all[at].0.severity()));
+        by_severity.sort_by_cached_key(|&at| Reverse((all[at].0.severity(), at)));
         by_severity.truncate(EVENTS_PER_SPAN_MAX);
         by_severity.sort_unstable();
     }
@@ -161,15 +177,6 @@ fn unite(known: &mut Vec<Event>, more: Vec<Event>) -> LogCounts {
         }
     }
     counts
-}
-
-/// Adds `records` to `logged`, the logged events of a span that was sent with the events `own`.
-fn attach(own: &[Event], logged: &mut Vec<Event>, mut records: Vec<Event>) -> LogCounts {
-    let count = records.len();
-    records.retain(|record| !own.iter().any(|event| record.repeats(event)));
-    let repeated = (count - records.len()) as u64;
-    let counts = unite(logged, records);
-    LogCounts { duplicates: counts.duplicates + repeated, ..counts }
 }
 
 impl std::ops::AddAssign for LogCounts {

@@ -98,13 +98,47 @@ fn each_order_of_records_copies_and_snapshots_gives_the_same_span() {
             }
         }
         let (mut kept, mut expected, mut oracle) = (all, full_span(), SpanBuilder::default());
-        kept.sort_by_key(|event| Reverse(parsed(event).severity()));
+        kept.sort_by_key(|event| Reverse((parsed(event).severity(), event.time_unix_nano)));
         kept.truncate(EVENTS_PER_SPAN_MAX);
         kept.sort_by_key(|event| event.time_unix_nano);
         expected.events.extend(kept);
         push(&mut oracle, &expected);
         assert_eq!(contents(&mut builder), contents(&mut oracle), "case {case}");
         assert!(builder.waiting_records().is_empty());
+    }
+}
+
+#[test]
+fn a_recorded_exception_takes_only_the_nearest_of_its_records_in_any_order() {
+    let mut random = Random::new(seed("a_recorded_exception_takes_only_the_nearest"));
+    let failure = |time, body: Option<u64>, mark: Option<(&str, i64)>| {
+        let mut event = sent(time, "exception", &[(EXCEPTION_TYPE, "Refused")]);
+        event.attributes.extend(body.map(|it| attribute(BODY, text(&format!("attempt {it}")))));
+        event.attributes.extend(mark.map(|(key, value)| attribute(key, Value::IntValue(value))));
+        event
+    };
+    let attempt = |time| failure(time, Some(time), Some((MARK, 0)));
+    let merged = |time| failure(4, Some(time), Some((RECORD_TIME, time as i64)));
+    let with = |events| Span { events, ..full_span() };
+    let mut oracle = SpanBuilder::default();
+    push(&mut oracle, &with(vec![merged(3), attempt(1), attempt(2)]));
+    for case in 0..100 {
+        let (mut builder, mut steps) = (SpanBuilder::default(), vec![0, 1, 2, 3]);
+        steps.extend((0..random.below(5)).map(|_| random.below(7)));
+        while !steps.is_empty() {
+            match steps.swap_remove(random.index(steps.len())) {
+                0 => push(&mut builder, &with(vec![failure(4, None, None)])),
+                time @ 1..=3 => {
+                    builder.add_span_records((TraceId(TRACE), 5), vec![parsed(&attempt(time))]);
+                }
+                // A stored copy that has met only one of the records.
+                step => push(&mut builder, &with(vec![merged(step - 3)])),
+            }
+            if random.one_in(2) {
+                builder.snapshot();
+            }
+        }
+        assert_eq!(contents(&mut builder), contents(&mut oracle), "case {case}");
     }
 }
 

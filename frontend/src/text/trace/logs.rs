@@ -17,6 +17,9 @@ pub(super) const IN_HEADING: [&str; 3] = [MARK, SEVERITY_NUMBER, SEVERITY_TEXT];
 const SEVERITIES: [&str; 6] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"];
 const WARN: usize = 13;
 const ERROR: usize = 17;
+/// A span keeps no more records than this.
+const RECORDS_MAX: usize = 128;
+const WARNING_CHARS_MAX: usize = 500;
 
 pub(super) fn is_record(event: &Event) -> bool {
     event.attributes.iter().any(|attribute| attribute.key == MARK)
@@ -67,8 +70,14 @@ pub(super) fn worst_warning(span: &Span) -> Option<String> {
     let parts: Vec<String> = body.into_iter().chain(exception).collect();
     let text = if parts.is_empty() { record.name.clone() } else { parts.join(" · ") };
     let severity = severity(record).unwrap_or_else(|| "logged".to_owned());
+    let text = match text.char_indices().nth(WARNING_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    };
+    let is_full = span.events.iter().filter(|event| is_record(event)).count() >= RECORDS_MAX;
     Some(match warnings(span).count() - 1 {
         0 => format!("{severity} {text}"),
+        others if is_full => format!("{severity} {text} (and at least {others} more)"),
         others => format!("{severity} {text} (and {others} more)"),
     })
 }
