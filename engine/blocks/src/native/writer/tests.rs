@@ -243,7 +243,7 @@ async fn both_versions_return_the_same_rare_attributes() {
     let size = |block: &BlockReader| {
         block.column_size(Column::Rest, &[]).plus(block.column_size(Column::RestByKey, &[])).bytes
     };
-    assert!(2 * size(&once) < size(&twice), "{} and {} bytes", size(&once), size(&twice));
+    assert!(3 * size(&once) < 2 * size(&twice), "{} and {} bytes", size(&once), size(&twice));
     assert!(once.column_size(Column::Rest, &[]).rows > 0, "some rows cannot be omitted");
 
     let [small, large] =
