@@ -93,7 +93,8 @@ fn each_refused_request_is_counted_by_its_reason() {
     }
     // The probe of a load balancer does not count.
     for (method, path) in [("GET", "/"), ("POST", "/v1/logs")] {
-        let asked = client.try_request(client.addresses.otlp_http, method, path, &[], &[], vec![]);
+        let (address, tenant) = (client.addresses.otlp_http, [("X-Scope-OrgID", "shop")]);
+        let asked = client.try_request(address, method, path, &[], &tenant, vec![]);
         assert_eq!(wait(asked).unwrap().status, 404);
     }
     check("true unsupported");
