@@ -260,8 +260,8 @@ impl<'a> Holder<'a> {
         self.tenant.metrics.dropped.inc_by(dropped as u64);
     }
 
-    /// Starts the evaluations that have been due for longest. A tenant lets only as many wait as
-    /// the process runs at a time. So the tenants take turns, however many rules each has.
+    /// Starts the evaluations that have been due for longest. A tenant starts only as many as it
+    /// may hold slots, however many rules it has.
     fn start_evaluations(&mut self) {
         let rules = &self.state.listing.rules;
         let now = self.shared.now().saturating_sub(self.shared.lag);
@@ -274,13 +274,14 @@ impl<'a> Holder<'a> {
         // Order by the last evaluation. With equal due times, the last rules of a tenant that
         // cannot keep up would never get their turn.
         due.sort_by_key(|&(_, at)| rules[at].evaluated_at);
-        for (due, at) in due.into_iter().take(self.shared.queries_max - self.running.len()) {
+        let room = self.shared.slots.tenant_max().saturating_sub(self.running.len());
+        for (due, at) in due.into_iter().take(room) {
             self.running.insert(at);
             let (shared, before) = (self.shared.clone(), rules[at].after_downtime(due.downtime));
             let memory = self.rule_memory[at].clone();
             let evaluator = shared.evaluator(&self.tenant.id);
             self.evaluations.spawn(async move {
-                let _turn = shared.turns.clone().acquire_owned().await;
+                let _slot = shared.slots.acquire(&evaluator.tenant).await;
                 let watch = Stopwatch::start();
                 // In a task of its own, a panic is only a failed evaluation.
                 let outcome = stop::spawned(evaluate(evaluator, before, memory, due.time)).await;

@@ -17,6 +17,7 @@
 //! | `roster`, `heartbeat`, `peers` | one object per process that extends all its leases; spreading the leases |
 //! | `incidents` | rules with `changes` |
 //! | `memory` | the memory of alerts, by tenant and rule |
+//! | `slots` | the division of concurrent evaluations among tenants |
 //! | `samples` | the `ALERTS` series, and the stale markers of removed rules |
 //! | `discovery`, `srv` | all instances behind the name of an Alertmanager; SRV records |
 //! | `examples`, [`links`] | the trace that shows an alert; addresses of the web UI |
@@ -66,6 +67,7 @@ pub mod ruler;
 mod samples;
 mod schedule;
 pub mod settings;
+mod slots;
 mod srv;
 mod state;
 #[cfg(all(test, feature = "system"))]

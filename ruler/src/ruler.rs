@@ -28,6 +28,7 @@ use crate::{
     receivers::Receivers,
     rule::RuleKind,
     settings::RulerSettings,
+    slots::Slots,
     state::{BrokenFile, Listing},
     tenant::{Shown, Status, Tenant},
     time,
@@ -88,9 +89,7 @@ pub(crate) struct Shared {
     pub(crate) external_labels: ExternalLabels,
     pub(crate) memory: Arc<AlertMemory>,
     pub(crate) metrics: Metrics,
-    /// The queue of evaluations, with `queries_max` permits.
-    pub(crate) turns: Arc<Semaphore>,
-    pub(crate) queries_max: usize,
+    pub(crate) slots: Slots,
 }
 
 impl Shared {
@@ -174,8 +173,7 @@ impl Ruler {
             ),
             links: Links::new(&settings.external_url, multitenancy_enabled),
             metrics: Metrics::new(&parts.registry)?,
-            turns: Arc::new(Semaphore::new(settings.max_concurrent_queries)),
-            queries_max: settings.max_concurrent_queries,
+            slots: Slots::new(settings.max_concurrent_queries),
             clock,
         };
         let (shown, reads) = (Mutex::default(), Semaphore::new(READS_MAX));
@@ -194,8 +192,8 @@ impl Ruler {
     /// Evaluates rules on the current runtime until `stop` is true. Then it saves all states, and
     /// gives up the leases.
     pub async fn run(&self, stop: watch::Receiver<bool>) {
-        let Shared { leases, turns, queries_max, .. } = &*self.shared;
-        let is_idle = || turns.available_permits() == *queries_max;
+        let Shared { leases, slots, .. } = &*self.shared;
+        let is_idle = || slots.is_idle();
         tokio::select! {
             () = self.follow_files(stop) => {}
             () = leases.roster.run(&*self.frontends, is_idle) => {}
@@ -266,6 +264,8 @@ impl Ruler {
         stop: &watch::Receiver<bool>,
     ) {
         tenants.retain(|_, running| !running.task.is_finished());
+        // While the directory cannot be listed, the running tenants keep their rules.
+        self.shared.slots.set_tenants(directory.tenants().count().max(tenants.len()));
         self.shown.lock().retain(|tenant, _| tenants.contains_key(tenant));
         for (tenant, running) in tenants.iter_mut() {
             let folder = directory.folder(tenant);
