@@ -19,6 +19,9 @@ const NANOS_PER_DAY: u64 = 86_400 * NANOS_PER_SECOND;
 /// window may have become a little too long.
 const SLACK: Duration = Duration::from_secs(60);
 
+/// How errors name a tenant's own limit on the length of a search.
+const OVERRIDE_KEY: &str = "read.max_search_duration in the overrides";
+
 /// The length of the window for a metrics query without a start.
 const METRICS_LENGTH: Duration = Duration::from_secs(3600);
 
@@ -85,27 +88,45 @@ pub(crate) fn search_window(
         start_seconds: seconds(start),
         end_seconds: seconds(end.saturating_add(NANOS_PER_SECOND - 1)),
     };
-    let received = || format!("received start={} end={}", window.start_seconds, window.end_seconds);
     if start >= end && !times.are_missing() {
         return Err(Error::invalid(format!(
             "http parameter start must be before end. {}",
-            received()
+            received(window)
         )));
     }
     let allowed = if times.end.is_none() { length_max + SLACK } else { length_max };
     if !length_max.is_zero() && !times.are_missing() && end - start > nanos(allowed) {
-        let longest = format_duration(length_max);
         let key = if length_max == settings.search.max_duration {
             "query_frontend.search.max_duration"
         } else {
-            "read.max_search_duration in the overrides"
+            OVERRIDE_KEY
         };
-        return Err(Error::invalid(format!(
-            "range specified by start and end exceeds {longest}. {} ({key})",
-            received()
-        )));
+        return Err(too_long(window, length_max, key));
     }
     Ok(window)
+}
+
+/// Checks the window of a tail's lookback against the tenant's `max_search_duration`. 0 means no
+/// limit. Errors: `Invalid`, as for a search.
+pub(crate) fn check_lookback(window: Window, length_max: Duration) -> Result<()> {
+    // The window also includes the current second.
+    let lookback = window.end_seconds.saturating_sub(window.start_seconds).saturating_sub(1);
+    if !length_max.is_zero() && Duration::from_secs(lookback.into()) > length_max {
+        return Err(too_long(window, length_max, OVERRIDE_KEY));
+    }
+    Ok(())
+}
+
+fn too_long(window: Window, length_max: Duration, key: &str) -> Error {
+    Error::invalid(format!(
+        "range specified by start and end exceeds {}. {} ({key})",
+        format_duration(length_max),
+        received(window)
+    ))
+}
+
+fn received(window: Window) -> String {
+    format!("received start={} end={}", window.start_seconds, window.end_seconds)
 }
 
 /// Returns the window of a metrics query in Unix nanoseconds. Without an end, the window ends now.

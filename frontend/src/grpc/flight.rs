@@ -19,7 +19,12 @@ use skein_net::tenant::Tenants;
 use skein_query::writer::SpanWriter;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Frontend, metrics::RequestTimer, readers::beyond_api_timeout, window::Times};
+use crate::{
+    Frontend,
+    metrics::RequestTimer,
+    readers::beyond_api_timeout,
+    window::{Times, check_lookback},
+};
 
 /// The prefix of Flight's methods in the request metrics.
 const SERVICE: &str = "/arrow.flight.protocol.FlightService/";
@@ -65,6 +70,10 @@ impl FlightBackend for Backend {
     }
 
     async fn tail(&self, tenant: &TenantId, request: TailRequest) -> Result<Tail> {
+        if let Some(window) = request.window {
+            // Not `search.max_duration`: its default would refuse tails that earlier versions allow.
+            check_lookback(window, self.0.operations.limits(tenant).max_search_duration)?;
+        }
         let work = async {
             let _slot = self.0.queue.admit(tenant.as_str()).await?;
             self.0.sql.tail(tenant, request).await

@@ -75,6 +75,25 @@ async fn several_tenants_are_asked_and_joined() {
 }
 
 #[tokio::test]
+async fn the_lookback_of_a_tail_is_limited_only_by_the_tenants_override() {
+    let short =
+        QueryLimits { max_search_duration: Duration::from_secs(3600), ..Default::default() };
+    let api = Api::with_own_limits(FrontendSettings::default(), [("short", short)]);
+    // The fake engine answers each tail that reaches it with "not today".
+    for (tenant, lookback, part) in [
+        ("short", "3601s", "range specified by start and end exceeds 1h0m0s. received start="),
+        ("short", "24h", "(read.max_search_duration in the overrides)"),
+        ("short", "1h", "not today"),
+        ("anyone", "200h", "not today"),
+    ] {
+        let uri = format!("/api/tail?lookback={lookback}");
+        let answer = api.ask(&uri, &[("x-scope-orgid", tenant)]).await;
+        assert_eq!(answer.status, 400, "{tenant} {uri}: {}", answer.text());
+        assert!(answer.text().contains(part), "{tenant} {uri}: {}", answer.text());
+    }
+}
+
+#[tokio::test]
 async fn limits_are_each_tenants_own() {
     let hours = |hours: u64| Duration::from_secs(hours * 3600);
     let own = |limits: fn(&mut QueryLimits)| {
