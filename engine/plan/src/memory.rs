@@ -8,9 +8,11 @@
 //! When the memory is full, the largest query gives way. A reservation cannot wait, so a much smaller
 //! query gets its memory at once, as an *overdraft* beyond the limit. The largest one is then refused
 //! whatever it asks for, and spills or fails. If it asks for nothing, it is [`evicted`].
+//! Among several tenants, the one that holds the most gives way first, with its largest query.
 
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     future::pending,
     sync::{
         Arc, OnceLock, Weak,
@@ -35,6 +37,7 @@ use skein_base::{
     error::{Error, Result},
     memory::{self, Account, Pool},
     metrics::Register,
+    tenant::TenantId,
 };
 use tokio::sync::Notify;
 
@@ -92,16 +95,21 @@ impl Pools {
     /// use this one, because a large query that is spread over many pools passes for small ones.
     pub fn new_pool(&self) -> Pool {
         match self {
-            Self::Sharing(all) => pool_over(OneQuery::new(all)),
+            Self::Sharing(all) => pool_over(OneQuery::new(all, None)),
             Self::Same(pool) => pool_over(pool.clone()),
         }
     }
 
-    /// Returns a DataFusion runtime with the pool for a new query.
+    /// Returns a DataFusion runtime with the pool for a new query that counts for no tenant.
     pub fn new_runtime(&self) -> Arc<RuntimeEnv> {
+        self.new_runtime_for(None)
+    }
+
+    /// Returns a DataFusion runtime with the pool for a new query of `tenant`.
+    pub fn new_runtime_for(&self, tenant: Option<&TenantId>) -> Arc<RuntimeEnv> {
         let memory_pool: Arc<dyn MemoryPool> = match self {
             Self::Sharing(all) => {
-                let (query, mut running) = (OneQuery::new(all), all.running.lock());
+                let (query, mut running) = (OneQuery::new(all, tenant), all.running.lock());
                 running.retain(|query| query.strong_count() > 0);
                 running.push(Arc::downgrade(&query));
                 query
@@ -200,6 +208,7 @@ impl Account for DataFusionAccount {
 #[derive(Debug)]
 struct OneQuery {
     all: Arc<QueryMemory>,
+    tenant: Option<TenantId>,
     held: AtomicUsize,
     is_of_rule: bool,
     /// Tells that this query is the largest, and a smaller one has found the memory full.
@@ -209,10 +218,11 @@ struct OneQuery {
 }
 
 impl OneQuery {
-    fn new(all: &Arc<QueryMemory>) -> Arc<Self> {
+    fn new(all: &Arc<QueryMemory>, tenant: Option<&TenantId>) -> Arc<Self> {
         let is_of_rule = is_thread_of_rules();
         Arc::new(Self {
             all: all.clone(),
+            tenant: tenant.cloned(),
             held: AtomicUsize::new(0),
             is_of_rule,
             must_release: Notify::new(),
@@ -229,9 +239,26 @@ impl OneQuery {
     /// Takes `additional` bytes, with which this query holds `held`, up to `ceiling` plus an overdraft.
     /// Returns false if no query has to give way to this one, or the overdraft is too small.
     fn overdraw(&self, additional: usize, held: usize, ceiling: usize) -> bool {
-        let Some((largest, its_bytes)) = self.all.largest() else { return false };
-        // Queries of similar size would only displace each other.
-        if !(self.is_of_rule || self.all.is_small(held) || held <= its_bytes / 2) {
+        let queries = self.all.sizes();
+        let mut totals = BTreeMap::<&TenantId, usize>::new();
+        for (query, bytes) in &queries {
+            if let Some(tenant) = &query.tenant {
+                let total = totals.entry(tenant).or_default();
+                *total = total.saturating_add(*bytes);
+            }
+        }
+        let total_of = |query: &Self| totals.get(query.tenant.as_ref()?).copied();
+        let most = totals.values().copied().max().unwrap_or(0);
+        // Small queries never give way. A query without a tenant competes by its size alone.
+        let large = queries.iter().filter(|(_, bytes)| !self.all.is_small(*bytes));
+        let first = large.max_by_key(|(query, bytes)| (total_of(query).unwrap_or(most), *bytes));
+        let Some((largest, its_bytes)) = first else { return false };
+        let (own_bytes, its_bytes) = match (total_of(self), total_of(largest)) {
+            (Some(own), Some(its)) if self.tenant != largest.tenant => (own, its),
+            _ => (held, *its_bytes),
+        };
+        // Queries or tenants of similar size would only displace each other.
+        if !(self.is_of_rule || self.all.is_small(held) || own_bytes <= its_bytes / 2) {
             return false;
         }
         let overdraft = its_bytes.min(self.all.limit / OVERDRAFT_DIVISOR);
@@ -349,14 +376,11 @@ impl QueryMemory {
         held <= self.limit / SMALL_DIVISOR
     }
 
-    /// Returns the running query that holds the most, with its bytes. Rules and small queries never
-    /// give way.
-    fn largest(&self) -> Option<(Arc<OneQuery>, usize)> {
+    /// Returns the running queries with their bytes, except those of rules, which never give way.
+    fn sizes(&self) -> Vec<(Arc<OneQuery>, usize)> {
         let running = self.running.lock();
         let queries = running.iter().filter_map(Weak::upgrade).filter(|query| !query.is_of_rule);
-        let sized = queries.map(|query| (query.held.load(Relaxed), query));
-        let (held, query) = sized.max_by_key(|(held, _)| *held)?;
-        (!self.is_small(held)).then_some((query, held))
+        queries.map(|query| (query.clone(), query.held.load(Relaxed))).collect()
     }
 
     /// Takes `additional` bytes if the total stays within `ceiling`. Otherwise returns the total.

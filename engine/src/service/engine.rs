@@ -187,8 +187,8 @@ impl Engine {
     }
 
     /// Returns the context in which a new TraceQL query runs.
-    fn new_context(&self) -> Arc<TaskContext> {
-        Arc::new(TaskContext::default().with_runtime(self.pools().new_runtime()))
+    fn new_context(&self, tenant: Option<&TenantId>) -> Arc<TaskContext> {
+        Arc::new(TaskContext::default().with_runtime(self.pools().new_runtime_for(tenant)))
     }
 
     /// Returns the log of recent queries.
@@ -280,7 +280,7 @@ impl Engine {
         plan: &'a Arc<dyn ExecutionPlan>,
     ) -> BoxFuture<'a, Result<Vec<arrow::record_batch::RecordBatch>>> {
         Box::pin(async move {
-            let stream = plan.execute(0, self.new_context())?;
+            let stream = plan.execute(0, self.new_context(None))?;
             Ok(stream.try_collect().await?)
         })
     }
@@ -355,8 +355,8 @@ impl Engine {
             // The pace in the context is the only difference between a search with progress and one
             // without: the plan is the same.
             let context = match progress {
-                Some(progress) => with_pace(&self.new_context(), progress.pace()),
-                None => self.new_context(),
+                Some(progress) => with_pace(&self.new_context(Some(tenant)), progress.pace()),
+                None => self.new_context(Some(tenant)),
             };
             let memory = Reservation::new("search results", &pool_of(&context));
             let batches = plan.plan.execute(0, context)?;
@@ -401,7 +401,7 @@ impl Engine {
         Box::pin(async move {
             let sources = self.sources_of_metrics(tenant, request).await?;
             let partitions = self.partitions();
-            let (planning, context) = (sources.metrics.clone(), self.new_context());
+            let (planning, context) = (sources.metrics.clone(), self.new_context(Some(tenant)));
             let running = Box::pin(metrics_over(sources, request, progress, partitions, &context));
             let mut found = planning.store.count(running).await?;
             found.stats = found.stats.plus(&planning.snapshot());
@@ -458,7 +458,7 @@ impl QueryService for Engine {
         progress: Option<&Progress<MetricsResult>>,
     ) -> Result<MetricsResult> {
         let [tenant] = tenants else {
-            let context = self.new_context();
+            let context = self.new_context(None);
             let readings = tenants
                 .iter()
                 .map(|tenant| self.tenant_series(tenant, &request, &context))

@@ -96,6 +96,37 @@ async fn the_largest_query_is_evicted_only_if_its_memory_stays_needed() {
     assert!(error.message().contains("this query is the largest"), "{error}");
 }
 
+fn pool_of_tenant(pools: &Pools, tenant: &str) -> Arc<dyn MemoryPool> {
+    pools.new_runtime_for(Some(&TenantId::parse(tenant).unwrap())).memory_pool.clone()
+}
+
+#[test]
+fn the_tenant_that_holds_the_most_gives_way_with_its_largest_query() {
+    let pools = pools();
+    let of_a = [(); 18].map(|()| pool_of_tenant(&pools, "a"));
+    let of_b = pool_of_tenant(&pools, "b");
+    let join = |pool: &Arc<dyn MemoryPool>| Reservation::new("a join", &pool_over(pool.clone()));
+    let has_displaced = |pool: &Arc<dyn MemoryPool>| {
+        pool.downcast_ref::<OneQuery>().unwrap().has_displaced.load(Relaxed)
+    };
+    let joins = of_a.each_ref().map(join);
+    for medium in &joins {
+        medium.grow(300).unwrap();
+    }
+    joins[7].grow(100).unwrap();
+    assert!(join(&pool_of_tenant(&pools, "a")).grow(1000).is_err());
+    assert!(running(&pools).grow(1000).is_err(), "a query without a tenant is no other tenant");
+
+    let neighbor = join(&of_b);
+    neighbor.grow(1000).unwrap();
+    assert!(joins[0].grow(1).is_err(), "the larger query of the other tenant does not give way");
+    assert_eq!(of_b.reserved(), 6500);
+
+    assert_eq!([1101, 1100].map(|bytes| neighbor.grow(bytes).is_ok()), [false, true]);
+    let displacing: Vec<usize> = (0..18).filter(|&index| has_displaced(&of_a[index])).collect();
+    assert_eq!((displacing, has_displaced(&of_b), of_b.reserved()), (vec![7], false, 7600));
+}
+
 #[test]
 fn partitions_follow_the_memory_that_is_left() {
     let of_idle = |mib: usize, cores| QueryMemory::new(mib << 20).partitions(cores);

@@ -115,7 +115,12 @@ impl Engine {
             times.iter().copied().map(Some).map(BlockNeed::around).collect();
         let sources = sources.open(tenant, &needs).await?;
         metrics.add(&sources.metrics.snapshot());
-        Ok(Analysis::new(sources, self.new_context(), self.partitions(), metrics.clone()))
+        Ok(Analysis::new(
+            sources,
+            self.new_context(Some(tenant)),
+            self.partitions(),
+            metrics.clone(),
+        ))
     }
 }
 

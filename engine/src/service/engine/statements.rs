@@ -420,7 +420,7 @@ impl Planning<'_> {
                 now_unix_nano: Some(self.now_unix_nano),
                 prices: engine.prices.clone(),
             }),
-            runtime: engine.pools().new_runtime(),
+            runtime: engine.pools().new_runtime_for(Some(tenant)),
             partitions: engine.partitions(),
             distribution: cluster.map(|(distribution, _)| distribution.clone()),
             log: engine.log.clone(),

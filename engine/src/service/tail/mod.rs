@@ -167,7 +167,8 @@ impl Tail {
             Some(live) => engine.watch_elsewhere(tenant, window, live).await?,
             None => engine.watch(tenant, window).await?,
         };
-        let (runtime, log) = (engine.pools().new_runtime(), engine.query_log().clone());
+        let (runtime, log) =
+            (engine.pools().new_runtime_for(Some(tenant)), engine.query_log().clone());
         let partitions = engine.partitions();
         Ok(Self {
             watch,
