@@ -42,7 +42,8 @@ pub fn monotonic_clock() -> MonotonicClock {
 /// The settings of the distributor, for all tenants together.
 #[derive(Debug, Clone)]
 pub struct DistributorSettings {
-    /// The most bytes of requests that are arriving, or that wait for room. Further ones are refused.
+    /// The most bytes of requests that are arriving, or that wait for room. Further ones are refused,
+    /// except that tenants with few such bytes may exceed it by a quarter.
     pub arriving_bytes_max: u64,
     /// The most bytes of requests between arrival and acknowledgement. A larger request is accepted
     /// only if no other one is in progress.
@@ -269,7 +270,10 @@ impl Distributor {
         if let Ok(room) = self.room.clone().try_acquire_many_owned(permits) {
             return Ok(room);
         }
-        let _waiting = self.arriving.try_claim(bytes).ok_or_else(no_memory)?;
+        let mut waiting = self.arriving.claim_for(Some(tenant.clone()));
+        if !waiting.try_grow(bytes) {
+            return Err(no_memory());
+        }
         let room = self.room.clone().acquire_many_owned(permits);
         if let Ok(Ok(room)) = tokio::time::timeout(self.settings.inflight_wait, room).await {
             return Ok(room);

@@ -54,7 +54,7 @@ impl Compressed {
     ) -> Result<Self> {
         // Count the bytes that have arrived, not those that were announced. Otherwise a few senders
         // that stall would take all memory from the others.
-        let mut claim = receiver.distributor.arriving().claim(0);
+        let mut claim = receiver.arriving(headers);
         // Pages that are reserved but not written take no memory.
         let mut bytes =
             Vec::with_capacity(body.size_hint().lower().min(RESERVED_BYTES_MAX) as usize);
@@ -81,13 +81,14 @@ impl Compressed {
     /// limit.
     pub(super) async fn read_message(
         receiver: &Receiver,
+        headers: &HeaderMap,
         encoding: &str,
         mut body: tonic::body::Body,
         bytes_max: usize,
     ) -> Result<Self> {
         let malformed =
             || Error::invalid("the call must have exactly one well-formed gRPC message");
-        let (mut claim, mut bytes) = (receiver.distributor.arriving().claim(0), Vec::<u8>::new());
+        let (mut claim, mut bytes) = (receiver.arriving(headers), Vec::<u8>::new());
         let (flag, call_bytes) = loop {
             let frame = body.frame().await.ok_or_else(malformed)?;
             let Ok(piece) = frame.map_err(interrupted)?.into_data() else { continue };

@@ -84,7 +84,8 @@ pub(super) async fn unary<F: Future<Output = Result<Bytes, Refusal>>>(
     let name = String::from_utf8_lossy(name).into_owned();
     let mut response = if name == "identity" || encoding::SUPPORTED.contains(&name.as_str()) {
         let handling = async {
-            let message = Compressed::read_message(receiver, &name, body, bytes_max).await?;
+            let message =
+                Compressed::read_message(receiver, &parts.headers, &name, body, bytes_max).await?;
             let message = if message.is_plain() {
                 message.into_bytes()
             } else {

@@ -12,7 +12,7 @@ use crate::{budget::Claim, distributor::no_memory};
 
 /// Returns the request with a body that ends with `Unavailable` if a message has no room.
 pub(super) fn counted(receiver: &Receiver, request: http::Request<Body>) -> http::Request<Body> {
-    let mut message = ArrivingMessage::new(receiver.distributor.arriving().claim(0));
+    let mut message = ArrivingMessage::new(receiver.arriving(request.headers()));
     request.map(|body| {
         let frames = BodyStream::new(body).map(move |frame| -> Result<_, Status> {
             let frame = frame?;

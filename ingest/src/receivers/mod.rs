@@ -76,6 +76,7 @@ use self::{
     saturation::Saturation,
 };
 use crate::{
+    budget::Claim,
     distributor::{Distributor, Source},
     foreign::{
         logs,
@@ -159,6 +160,13 @@ impl Receiver {
                 Err(Refusal { retry_after: self.distributor.retry_after(&tenant, &error), error })
             }
         }
+    }
+
+    /// Starts to count the bytes of a request while they arrive. A request without a valid tenant is
+    /// refused later.
+    fn arriving(&self, headers: &HeaderMap) -> Claim {
+        let tenant = tenant::select(self.multitenancy_enabled, headers).ok();
+        self.distributor.arriving().claim_for(tenant)
     }
 
     /// Returns false if the tenant of a request takes no log records. A request without a valid tenant is
