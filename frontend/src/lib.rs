@@ -149,6 +149,7 @@ pub struct Frontend {
     clock: Arc<dyn Clock>,
     threads: Handle,
     memory: Pools,
+    unread_answers: answer_memory::UnreadAnswers,
     metrics: Arc<Metrics>,
     queue: Arc<Queue>,
     flight: Arc<FlightState>,
@@ -201,6 +202,7 @@ impl Frontend {
             clock: parts.clock,
             threads: parts.threads,
             memory: parts.memory,
+            unread_answers: answer_memory::UnreadAnswers::default(),
             metrics,
             url_deny_list,
         }))

@@ -26,6 +26,7 @@ pub(super) fn routes(frontend: &Arc<Frontend>) -> Router<Arc<Frontend>> {
     let as_queries = |routes: Router<Arc<Frontend>>| {
         routes
             .layer(counted())
+            .layer(from_fn_with_state(frontend.clone(), answer_memory::within_share))
             .layer(from_fn_with_state(frontend.clone(), threads::http))
             .layer(from_fn_with_state(frontend.clone(), layers::time_limit))
             .layer(from_fn_with_state(frontend.clone(), layers::tenants))

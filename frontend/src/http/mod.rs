@@ -68,6 +68,7 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
     };
     let off_network = || from_fn_with_state(frontend.clone(), threads::http);
     let counted = || from_fn_with_state(frontend.clone(), answer_memory::until_sent);
+    let within_share = || from_fn_with_state(frontend.clone(), answer_memory::within_share);
     let queries = Router::new()
         .route(&api("/api/traces/{traceID}"), any(trace::v1).layer(takes(trace::PARAMETERS_V1)))
         .route(&api("/api/v2/traces/{traceID}"), any(trace::v2).layer(takes(trace::PARAMETERS_V2)))
@@ -100,7 +101,8 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
         .layer(off_network())
         .layer(from_fn_with_state(frontend.clone(), layers::time_limit))
         .layer(from_fn(gzip::whole))
-        .layer(counted());
+        .layer(counted())
+        .layer(within_share());
     // These answers are sent while the query runs, so they are compressed piece by piece.
     let sql = Router::new()
         .route(&api("/api/sql"), get(sql::sql).post(sql::sql).layer(takes_in_url(sql::PARAMETERS)))
@@ -159,6 +161,7 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
             .layer(off_network())
             .layer(from_fn(gzip::whole))
             .layer(counted())
+            .layer(within_share())
             .layer(with_tenants())
             .layer(from_fn_with_state(frontend.clone(), mcp::known_origin))
     } else {

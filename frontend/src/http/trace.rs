@@ -18,7 +18,7 @@ use skein_base::{
     stop::Stop,
     time::Window,
 };
-use skein_net::tenant::Tenants;
+use skein_net::{response::Counted, tenant::Tenants};
 use skein_proto::{
     otlp::trace::v1::ResourceSpans,
     tempo::{PartialStatus, Trace, TraceByIdResponse},
@@ -200,6 +200,7 @@ pub(super) async fn v2(
 /// Returns an answer that is written while it is being sent. So the trace is in memory only once,
 /// as spans. `memory` is released after the last span, or when the client leaves.
 fn streamed(content_type: &'static str, pieces: TracePieces, memory: Reservation) -> Response {
+    let counted = Counted(memory.bytes() as u64);
     let written = stream::unfold(Some((pieces, memory)), |state| async move {
         let (mut pieces, memory) = state?;
         // Each piece takes some milliseconds, which would delay the network threads.
@@ -209,7 +210,9 @@ fn streamed(content_type: &'static str, pieces: TracePieces, memory: Reservation
             Err(error) => Some((Err(error), None)),
         }
     });
-    format::body(content_type, Body::from_stream(written))
+    let mut answer = format::body(content_type, Body::from_stream(written));
+    answer.extensions_mut().insert(counted);
+    answer
 }
 
 /// Runs `write` on a thread for blocking work, so that other requests need not wait. Stops it if
