@@ -16,7 +16,9 @@
 //! the next waiting query that may have it.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    borrow::Borrow,
+    collections::{BTreeSet, HashMap, VecDeque},
+    hash::Hash,
     sync::Arc,
 };
 
@@ -77,7 +79,9 @@ struct State {
     held: HashMap<String, usize>,
     /// The number of extra slots that are free.
     extra_free: usize,
-    /// The waiting queries by tenant. No entry is empty.
+    /// The number of waiting queries that count for each single tenant. No number is zero.
+    queued: HashMap<String, usize>,
+    /// The waiting queries by the name of their tenants, such as `a` or `a|b`. No entry is empty.
     waiting: HashMap<String, TenantQueue>,
     /// The tenants in `waiting`, in the order of their next turns.
     round_robin: VecDeque<String>,
@@ -127,6 +131,19 @@ impl TenantQueue {
     }
 }
 
+/// Subtracts one from the number of `key`, and removes it at zero.
+fn count_down<K: Borrow<Q> + Hash + Eq, Q: Hash + Eq + ?Sized>(
+    counts: &mut HashMap<K, usize>,
+    key: &Q,
+) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => {
+            counts.remove(key);
+        }
+    }
+}
+
 impl State {
     /// Returns the most turns that one of the tenants in the name `tenant` has.
     fn held_by(&self, tenant: &str) -> usize {
@@ -163,12 +180,7 @@ impl State {
         }
         self.running -= 1;
         for one in tenant.split('|') {
-            match self.held.get_mut(one) {
-                Some(held) if *held > 1 => *held -= 1,
-                _ => {
-                    self.held.remove(one);
-                }
-            }
+            count_down(&mut self.held, one);
         }
     }
 
@@ -196,6 +208,9 @@ impl State {
         let (granted, slot_signal) = oneshot::channel();
         self.places_given += 1;
         self.waiting_count += 1;
+        for one in tenant.split('|') {
+            *self.queued.entry(one.to_owned()).or_default() += 1;
+        }
         let place = self.places_given;
         let own = self.waiting.entry(tenant.to_owned()).or_default();
         own.of(class).push_back(Waiting { place, granted });
@@ -224,6 +239,9 @@ impl State {
         let own = self.waiting.get_mut(tenant)?;
         let removed = own.of(class).remove(at)?;
         self.waiting_count -= 1;
+        for one in tenant.split('|') {
+            count_down(&mut self.queued, one);
+        }
         if class == Class::Lookup && own.lookups.is_empty() {
             remove_from(&mut self.lookup_round_robin);
         }
@@ -288,25 +306,37 @@ impl Queue {
             state.take_slot(tenant, slot);
             return Ok(Entered::Running(slot));
         }
-        let label = self.metrics.tenants.label(tenant);
-        let own = state.waiting.get(tenant).map_or(0, TenantQueue::len);
-        if own >= self.waiting_max || state.waiting_count >= WAITING_MAX {
-            self.metrics.discarded.with_label_values(&[label]).inc();
-            return Err(Error::exhausted(
-                "job queue full (query_frontend.max_outstanding_per_tenant)",
-            ));
+        let is_full = |one: &str| state.queued.get(one).copied().unwrap_or(0) >= self.waiting_max;
+        if state.waiting_count >= WAITING_MAX || tenant.split('|').any(is_full) {
+            return Err(self.refuse(tenant));
         }
         let (number, slot_signal) = state.wait(tenant, class);
-        self.metrics.queue_length.with_label_values(&[label]).inc();
+        let labels = self.labels(tenant);
+        for &label in &labels {
+            self.metrics.queue_length.with_label_values(&[label]).inc();
+        }
         Ok(Entered::Waiting(Place {
             queue: self,
             tenant,
             class,
-            label,
+            labels,
             number,
             slot_signal,
             has_slot: false,
         }))
+    }
+
+    /// Returns the label values of the tenants in the name `tenant`.
+    fn labels<'a>(&self, tenant: &'a str) -> BTreeSet<&'a str> {
+        tenant.split('|').map(|one| self.metrics.tenants.label(one)).collect()
+    }
+
+    /// Counts a query for which the queue has no room, and returns its error.
+    fn refuse(&self, tenant: &str) -> Error {
+        for label in self.labels(tenant) {
+            self.metrics.discarded.with_label_values(&[label]).inc();
+        }
+        Error::exhausted("job queue full (query_frontend.max_outstanding_per_tenant)")
     }
 
     /// Returns true if a tenant with fewer turns than `tenant` waits.
@@ -318,7 +348,7 @@ impl Queue {
 
     /// Returns true if a query of `tenant` waits.
     pub(crate) fn has_waiting(&self, tenant: &str) -> bool {
-        self.state.lock().waiting.contains_key(tenant)
+        self.state.lock().queued.contains_key(tenant)
     }
 
     /// Frees a slot of `tenant`, and starts the waiting queries that may run now.
@@ -366,7 +396,7 @@ struct Place<'a> {
     queue: &'a Queue,
     tenant: &'a str,
     class: Class,
-    label: &'a str,
+    labels: BTreeSet<&'a str>,
     number: u64,
     slot_signal: oneshot::Receiver<Slot>,
     has_slot: bool,
@@ -374,7 +404,9 @@ struct Place<'a> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        self.queue.metrics.queue_length.with_label_values(&[self.label]).dec();
+        for &label in &self.labels {
+            self.queue.metrics.queue_length.with_label_values(&[label]).dec();
+        }
         if self.has_slot {
             return;
         }
@@ -434,6 +466,7 @@ mod tests {
             (0, 0, 0, 0)
         );
         assert_eq!((queue.metrics.queries_running.get(), state.held.len()), (0, 0));
+        assert!(state.queued.is_empty());
         let extra = state.running_max / EXTRA_DIVISOR;
         assert_eq!((state.extra_free, state.lookup_round_robin.len()), (extra, 0));
     }
@@ -560,6 +593,22 @@ mod tests {
             [("loud", 0), ("b", 4), ("c", 5), ("loud", 1), ("b", 6), ("loud", 2), ("loud", 3)]
         );
         running.clear();
+        assert_idle(&queue);
+    }
+
+    #[test]
+    fn a_cross_tenant_query_waits_in_the_queue_of_each_of_its_tenants() {
+        let queue = queue(1, 2);
+        let running = queue.admit("a").now_or_never().unwrap().unwrap();
+        let asking = ["a|x", "a|y", "x"].map(|tenant| waiting(&queue, tenant));
+        for tenant in ["a", "a|z", "b|x"] {
+            assert!(queue.admit(tenant).now_or_never().unwrap().is_err(), "{tenant}");
+        }
+        let length = |tenant: &str| queue.metrics.queue_length.with_label_values(&[tenant]).get();
+        assert_eq!(["a", "x", "y"].map(length), [2, 2, 1]);
+        assert!(!queue.metrics.tenants.contains("a|x"));
+        assert_eq!(served(running, asking.into()), [0, 1, 2]);
+        assert_eq!(["a", "x", "y"].map(length), [0, 0, 0]);
         assert_idle(&queue);
     }
 
