@@ -47,6 +47,7 @@ use crate::{
         tags::{NamesInput, ValuesInput},
     },
     threads,
+    user::User,
     window::{Times, metrics_window},
 };
 
@@ -188,7 +189,7 @@ impl<T: Packets> RunningAnswer<T> {
         packet_bytes: usize,
     ) -> Self {
         let mut task = JoinSet::new();
-        task.spawn(work);
+        task.spawn(User::current().scope(work));
         Self {
             ready: Vec::new().into_iter(),
             part_memory: Reservation::default(),

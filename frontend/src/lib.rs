@@ -66,6 +66,7 @@ mod tag_names;
 pub mod text;
 mod threads;
 mod trace_pieces;
+mod user;
 mod window;
 
 use std::sync::Arc;

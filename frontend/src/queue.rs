@@ -4,7 +4,8 @@
 //! Tenants with waiting queries take turns. So even if a tenant sends a thousand queries, another
 //! tenant waits for only one of them each time. Within a tenant, [lookups](Class::Lookup) overtake
 //! scans, but only [`OVERTAKES_MAX`] in a row. Lookups also have extra slots, so that they run while
-//! long scans hold all others.
+//! long scans hold all others. Within each class, the [users](User) of the tenant take turns. If a
+//! tenant's queue is full, the user who holds most of it loses their newest query.
 //!
 //! With multi-tenancy, the last tenth of the turns is kept for tenants that have none. So long
 //! queries of one tenant never make another tenant wait for its first slot. A query of several
@@ -29,7 +30,7 @@ use skein_base::{
 };
 use tokio::sync::oneshot;
 
-use crate::{metrics::Metrics, settings::FrontendSettings};
+use crate::{metrics::Metrics, settings::FrontendSettings, user::User};
 
 /// The most waiting queries of all tenants together. The limit per tenant is not enough, because
 /// clients can invent tenants.
@@ -79,8 +80,9 @@ struct State {
     held: HashMap<String, usize>,
     /// The number of extra slots that are free.
     extra_free: usize,
-    /// The number of waiting queries that count for each single tenant. No number is zero.
-    queued: HashMap<String, usize>,
+    /// The number of waiting queries that count for each single tenant, by user. No entry is empty,
+    /// and no number is zero.
+    queued: HashMap<String, HashMap<User, usize>>,
     /// The waiting queries by the name of their tenants, such as `a` or `a|b`. No entry is empty.
     waiting: HashMap<String, TenantQueue>,
     /// The tenants in `waiting`, in the order of their next turns.
@@ -98,21 +100,63 @@ struct Waiting {
     granted: oneshot::Sender<Slot>,
 }
 
-/// The waiting queries of a tenant, each class by arrival.
+/// The waiting queries of one class: the users in the order of their next turns, each with their
+/// queries by arrival. No user is without a query.
+#[derive(Debug, Default)]
+struct UserQueues(VecDeque<(User, VecDeque<Waiting>)>);
+
+impl UserQueues {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn push(&mut self, user: User, waiting: Waiting) {
+        match self.0.iter_mut().find(|(other, _)| *other == user) {
+            Some((_, own)) => own.push_back(waiting),
+            None => self.0.push_back((user, VecDeque::from([waiting]))),
+        }
+    }
+
+    /// Moves the next user to the end, and returns them with the place of their oldest query.
+    fn take_turn(&mut self) -> Option<(User, u64)> {
+        let next = self.0.front().and_then(|(user, own)| Some((*user, own.front()?.place)))?;
+        self.0.rotate_left(1);
+        Some(next)
+    }
+
+    /// Returns the place of the newest query of `user`.
+    fn newest(&self, user: User) -> Option<u64> {
+        let (_, own) = self.0.iter().find(|(other, _)| *other == user)?;
+        own.back().map(|waiting| waiting.place)
+    }
+
+    fn remove(&mut self, user: User, place: u64) -> Option<Waiting> {
+        let turn = self.0.iter().rposition(|(other, _)| *other == user)?;
+        let own = &mut self.0[turn].1;
+        let at = own.binary_search_by_key(&place, |waiting| waiting.place).ok()?;
+        let removed = own.remove(at);
+        if own.is_empty() {
+            self.0.remove(turn);
+        }
+        removed
+    }
+}
+
+/// The waiting queries of a tenant.
 #[derive(Debug, Default)]
 struct TenantQueue {
-    lookups: VecDeque<Waiting>,
-    scans: VecDeque<Waiting>,
+    lookups: UserQueues,
+    scans: UserQueues,
     /// The number of turns that lookups have taken since the first scan has been next.
     overtakes: usize,
 }
 
 impl TenantQueue {
-    fn len(&self) -> usize {
-        self.lookups.len() + self.scans.len()
+    fn is_empty(&self) -> bool {
+        self.lookups.is_empty() && self.scans.is_empty()
     }
 
-    fn of(&mut self, class: Class) -> &mut VecDeque<Waiting> {
+    fn of(&mut self, class: Class) -> &mut UserQueues {
         match class {
             Class::Lookup => &mut self.lookups,
             Class::Scan => &mut self.scans,
@@ -200,52 +244,95 @@ impl State {
         } else {
             return None;
         };
-        let next = self.remove(&tenant, class, 0)?;
+        let (user, place) = self.waiting.get_mut(&tenant)?.of(class).take_turn()?;
+        let next = self.remove(&tenant, class, user, place)?;
         Some((tenant, next, slot))
     }
 
-    fn wait(&mut self, tenant: &str, class: Class) -> (u64, oneshot::Receiver<Slot>) {
+    /// Makes room for a query of `user` in the queue of each tenant in the name `tenant`. Returns
+    /// false, and changes nothing, if a queue is full and no user would hold at least as much of it
+    /// as `user` after giving up a place.
+    fn make_room(&mut self, tenant: &str, user: User, waiting_max: usize) -> bool {
+        let is_full = |state: &Self, one: &str| {
+            state.queued.get(one).map_or(0, |users| users.values().sum::<usize>()) >= waiting_max
+        };
+        let mut displaced = Vec::new();
+        for one in tenant.split('|').filter(|one| is_full(self, one)) {
+            let Some(heaviest) = self.heavier_than(one, user) else { return false };
+            displaced.push((one, heaviest));
+        }
+        for (one, heaviest) in displaced {
+            // One cross-tenant query frees a place in several queues.
+            if is_full(self, one) {
+                self.remove_newest(one, heaviest);
+            }
+        }
+        true
+    }
+
+    /// Returns the user with the most waiting queries of the single tenant `one`, if these are at
+    /// least two more than `user` has.
+    fn heavier_than(&self, one: &str, user: User) -> Option<User> {
+        let users = self.queued.get(one)?;
+        let (heaviest, most) = users.iter().max_by_key(|(_, count)| **count)?;
+        (*most > users.get(&user).copied().unwrap_or(0) + 1).then_some(*heaviest)
+    }
+
+    /// Removes the newest query of `user` that counts for the single tenant `one`. This closes its
+    /// channel.
+    fn remove_newest(&mut self, one: &str, user: User) {
+        let newest = (self.waiting.iter())
+            .filter(|(tenant, _)| tenant.split('|').any(|other| other == one))
+            .flat_map(|(tenant, own)| {
+                [(tenant, Class::Lookup, &own.lookups), (tenant, Class::Scan, &own.scans)]
+            })
+            .filter_map(|(tenant, class, users)| Some((tenant, class, users.newest(user)?)))
+            .max_by_key(|(_, _, place)| *place)
+            .map(|(tenant, class, place)| (tenant.clone(), class, place));
+        if let Some((tenant, class, place)) = newest {
+            self.remove(&tenant, class, user, place);
+        }
+    }
+
+    fn wait(&mut self, tenant: &str, class: Class, user: User) -> (u64, oneshot::Receiver<Slot>) {
         let (granted, slot_signal) = oneshot::channel();
         self.places_given += 1;
         self.waiting_count += 1;
         for one in tenant.split('|') {
-            *self.queued.entry(one.to_owned()).or_default() += 1;
+            *self.queued.entry(one.to_owned()).or_default().entry(user).or_default() += 1;
         }
         let place = self.places_given;
         let own = self.waiting.entry(tenant.to_owned()).or_default();
-        own.of(class).push_back(Waiting { place, granted });
-        if own.len() == 1 {
+        if own.is_empty() {
             self.round_robin.push_back(tenant.to_owned());
         }
-        if class == Class::Lookup && own.lookups.len() == 1 {
+        if class == Class::Lookup && own.lookups.is_empty() {
             self.lookup_round_robin.push_back(tenant.to_owned());
         }
+        own.of(class).push(user, Waiting { place, granted });
         (place, slot_signal)
     }
 
     /// Removes a waiting query, if it is still in the queue.
-    fn leave(&mut self, tenant: &str, class: Class, place: u64) {
-        let Some(own) = self.waiting.get_mut(tenant) else { return };
-        if let Ok(at) = own.of(class).binary_search_by_key(&place, |waiting| waiting.place) {
-            self.remove(tenant, class, at);
-        }
-    }
-
-    fn remove(&mut self, tenant: &str, class: Class, at: usize) -> Option<Waiting> {
+    fn remove(&mut self, tenant: &str, class: Class, user: User, place: u64) -> Option<Waiting> {
         // A tenant that has just had its turn is the last.
         let remove_from = |tenants: &mut VecDeque<String>| {
             tenants.iter().rposition(|other| other == tenant).and_then(|at| tenants.remove(at))
         };
         let own = self.waiting.get_mut(tenant)?;
-        let removed = own.of(class).remove(at)?;
+        let removed = own.of(class).remove(user, place)?;
         self.waiting_count -= 1;
         for one in tenant.split('|') {
-            count_down(&mut self.queued, one);
+            let Some(users) = self.queued.get_mut(one) else { continue };
+            count_down(users, &user);
+            if users.is_empty() {
+                self.queued.remove(one);
+            }
         }
         if class == Class::Lookup && own.lookups.is_empty() {
             remove_from(&mut self.lookup_round_robin);
         }
-        if own.len() == 0 {
+        if own.is_empty() {
             self.waiting.remove(tenant);
             remove_from(&mut self.round_robin);
         }
@@ -274,8 +361,8 @@ impl Queue {
         self.admit_as(tenant, Class::Scan).await
     }
 
-    /// Waits for a slot, which ends when it is dropped. Errors: `Exhausted` if too many queries are
-    /// waiting, of `tenant` or in total.
+    /// Waits for a slot for the [current user](User::current). It ends when it is dropped. Errors:
+    /// `Exhausted` if too many queries are waiting, of `tenant` or in total.
     pub(crate) async fn admit_as(
         self: &Arc<Self>,
         tenant: &str,
@@ -293,10 +380,10 @@ impl Queue {
         self.metrics.queue_seconds.observe(watch.seconds());
         place.has_slot = granted.is_ok();
         drop(place);
-        // The channel closes without a message only if the queue itself is dropped.
+        // The channel closes without a message only if another user has taken the place.
         granted
             .map(|slot| QuerySlot::begin(self.clone(), tenant, slot))
-            .map_err(|_| Error::unavailable("shutting down"))
+            .map_err(|_| self.refuse(tenant))
     }
 
     /// Takes a free slot, or a place in the queue.
@@ -306,11 +393,11 @@ impl Queue {
             state.take_slot(tenant, slot);
             return Ok(Entered::Running(slot));
         }
-        let is_full = |one: &str| state.queued.get(one).copied().unwrap_or(0) >= self.waiting_max;
-        if state.waiting_count >= WAITING_MAX || tenant.split('|').any(is_full) {
+        let user = User::current();
+        if state.waiting_count >= WAITING_MAX || !state.make_room(tenant, user, self.waiting_max) {
             return Err(self.refuse(tenant));
         }
-        let (number, slot_signal) = state.wait(tenant, class);
+        let (number, slot_signal) = state.wait(tenant, class, user);
         let labels = self.labels(tenant);
         for &label in &labels {
             self.metrics.queue_length.with_label_values(&[label]).inc();
@@ -319,6 +406,7 @@ impl Queue {
             queue: self,
             tenant,
             class,
+            user,
             labels,
             number,
             slot_signal,
@@ -396,6 +484,7 @@ struct Place<'a> {
     queue: &'a Queue,
     tenant: &'a str,
     class: Class,
+    user: User,
     labels: BTreeSet<&'a str>,
     number: u64,
     slot_signal: oneshot::Receiver<Slot>,
@@ -410,7 +499,7 @@ impl Drop for Place<'_> {
         if self.has_slot {
             return;
         }
-        self.queue.state.lock().leave(self.tenant, self.class, self.number);
+        self.queue.state.lock().remove(self.tenant, self.class, self.user, self.number);
         // If a slot was given in this moment, pass it on. Otherwise it would be lost.
         self.slot_signal.close();
         if let Ok(slot) = self.slot_signal.try_recv() {
@@ -455,6 +544,18 @@ mod tests {
 
     fn waiting_as<'a>(queue: &'a Arc<Queue>, tenant: &'a str, class: Class) -> Asking<'a> {
         let mut asking: Asking<'a> = Box::pin(queue.admit_as(tenant, class));
+        assert!(asking.as_mut().now_or_never().is_none());
+        asking
+    }
+
+    fn waiting_for<'a>(
+        queue: &'a Arc<Queue>,
+        user: &str,
+        tenant: &'a str,
+        class: Class,
+    ) -> Asking<'a> {
+        let user = User::named(user.as_bytes());
+        let mut asking: Asking<'a> = Box::pin(user.scope(queue.admit_as(tenant, class)));
         assert!(asking.as_mut().now_or_never().is_none());
         asking
     }
@@ -609,6 +710,35 @@ mod tests {
         assert!(!queue.metrics.tenants.contains("a|x"));
         assert_eq!(served(running, asking.into()), [0, 1, 2]);
         assert_eq!(["a", "x", "y"].map(length), [0, 0, 0]);
+        assert_idle(&queue);
+    }
+
+    #[test]
+    fn the_users_of_a_tenant_take_turns() {
+        let queue = queue(1, 20);
+        let running = queue.admit("a").now_or_never().unwrap().unwrap();
+        let users = ["alice", "alice", "alice", "bob", "bob", "carol"];
+        let mut asking = Vec::from(users.map(|user| waiting_for(&queue, user, "a", Class::Scan)));
+        asking.push(waiting_for(&queue, "alice", "a", Class::Lookup));
+        assert_eq!(served(running, asking), [6, 0, 3, 5, 1, 4, 2]);
+        assert_idle(&queue);
+    }
+
+    #[test]
+    fn a_full_queue_refuses_the_user_who_holds_most_of_it() {
+        let queue = queue(1, 3);
+        let running = queue.admit("a").now_or_never().unwrap().unwrap();
+        let [first, second, newest] =
+            ["a", "a", "a|b"].map(|tenant| waiting_for(&queue, "alice", tenant, Class::Scan));
+        let bob = waiting_for(&queue, "bob", "a", Class::Lookup);
+        assert_eq!(newest.now_or_never().unwrap().unwrap_err().kind(), ErrorKind::Exhausted);
+        // With two places against one, an exchange would be no fairer.
+        for user in ["alice", "bob"] {
+            let asking = User::named(user.as_bytes()).scope(queue.admit("a"));
+            assert!(asking.now_or_never().unwrap().is_err(), "{user}");
+        }
+        assert_eq!(queue.metrics.discarded.with_label_values(&["a"]).get(), 3);
+        assert_eq!(served(running, vec![first, second, bob]), [2, 0, 1]);
         assert_idle(&queue);
     }
 

@@ -13,7 +13,7 @@ use skein_base::error::{Error, Result};
 use skein_wire::status::client_status;
 use tokio::task::JoinSet;
 
-use crate::{Frontend, http::HttpError, readers::Reader};
+use crate::{Frontend, http::HttpError, readers::Reader, user::User};
 
 /// Runs the handler of an HTTP request.
 pub(crate) async fn http(
@@ -47,7 +47,8 @@ pub(crate) async fn grpc(
 /// Returns the answer of a handler. Dropping the future stops it. Errors: `Internal` if it panics.
 async fn handled(frontend: &Frontend, request: Request, next: Next) -> Result<Response> {
     let mut task = JoinSet::new();
-    task.spawn_on(next.run(request), &frontend.threads);
+    let user = User::of(request.extensions(), request.headers());
+    task.spawn_on(user.scope(next.run(request)), &frontend.threads);
     let ended = task
         .join_next()
         .await

@@ -14,7 +14,7 @@ use skein_base::{error::Error, memory::Reservation};
 use skein_net::tenant::TENANT_HEADER;
 use tower::ServiceExt;
 
-use crate::{Frontend, text::trace::Statements};
+use crate::{Frontend, text::trace::Statements, user::User};
 
 /// The query API as one caller sees it. All errors are texts for the model.
 pub(super) struct Api<'a> {
@@ -23,6 +23,8 @@ pub(super) struct Api<'a> {
     pub(super) queries: &'a Router,
     /// The caller's header `X-Scope-OrgID`.
     pub(super) tenant: Option<HeaderValue>,
+    /// The caller, whose turns in the queue the requests take.
+    pub(super) user: User,
     /// Stays reserved until the response to the caller is written.
     pub(super) memory: &'a Reservation,
     /// The distinct warnings of all responses so far.
@@ -65,6 +67,7 @@ impl Api<'_> {
         if let Some(tenant) = &self.tenant {
             request.headers_mut().insert(TENANT_HEADER, tenant.clone());
         }
+        request.extensions_mut().insert(self.user);
         match self.queries.clone().oneshot(request).await {
             Ok(response) => Ok(response),
             Err(never) => match never {},

@@ -49,7 +49,7 @@ use skein_base::memory::Reservation;
 use skein_net::tenant::TENANT_HEADER;
 use tools::ToolSpec;
 
-use crate::Frontend;
+use crate::{Frontend, user::User};
 
 /// The largest request: a TraceQL query and some arguments.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -128,12 +128,14 @@ impl ServerHandler for McpServer {
             tool.call(&request.arguments.unwrap_or_default(), self.frontend.clock.now_unix_nano());
         let caller = context.extensions.get::<Parts>();
         let tenant = caller.and_then(|parts| parts.headers.get(TENANT_HEADER)).cloned();
+        let user = caller.map(|parts| User::of(&parts.extensions, &parts.headers));
         let memory = caller.and_then(|parts| parts.extensions.get::<Arc<Reservation>>());
         let memory = memory.cloned().unwrap_or_default();
         let api = Api {
             frontend: &self.frontend,
             queries: &self.queries,
             tenant,
+            user: user.unwrap_or_default(),
             memory: &memory,
             warnings: Default::default(),
         };
