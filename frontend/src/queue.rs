@@ -7,9 +7,9 @@
 //! long scans hold all others. Within each class, the [users](User) of the tenant take turns. If a
 //! tenant's queue is full, the user who holds most of it loses their newest query.
 //!
-//! With multi-tenancy, the last tenth of the turns is kept for tenants that have none. So long
-//! queries of one tenant never make another tenant wait for its first slot. A query of several
-//! tenants, `a|b`, counts for each of them.
+//! With multi-tenancy, the last tenth of the turns is kept: a tenant gets one of these only if it
+//! holds fewer than are free. So long queries of one tenant never make another tenant wait for its
+//! first slot. A query of several tenants, `a|b`, counts for each of them.
 //!
 //! Invariant QU-1: at most `max_concurrent_queries` turns exist besides the extra slots, at most
 //! `max_outstanding_per_tenant` queries of a tenant wait, and at most [`WAITING_MAX`] in total.
@@ -36,7 +36,7 @@ use crate::{metrics::Metrics, settings::FrontendSettings, user::User};
 /// clients can invent tenants.
 const WAITING_MAX: usize = 100_000;
 
-/// One in so many turns is kept for tenants that have none.
+/// One in so many turns is kept for tenants that have few.
 const KEPT_DIVISOR: usize = 10;
 
 /// There is one extra slot for lookups per so many others.
@@ -73,7 +73,7 @@ pub(crate) struct Queue {
 #[derive(Debug, Default)]
 struct State {
     running_max: usize,
-    /// The number of turns that are only for tenants without a slot.
+    /// The number of turns that are only for tenants with few slots.
     kept: usize,
     running: usize,
     /// The turns in use, by tenant. No number is zero.
@@ -195,8 +195,7 @@ impl State {
     }
 
     fn has_slot_for(&self, tenant: &str) -> bool {
-        let free = self.running_max - self.running;
-        free > self.kept || (free > 0 && self.held_by(tenant) == 0)
+        self.running_max - self.running > self.held_by(tenant).min(self.kept)
     }
 
     fn free_slot(&self, tenant: &str, class: Class) -> Option<Slot> {
@@ -739,6 +738,21 @@ mod tests {
         }
         assert_eq!(queue.metrics.discarded.with_label_values(&["a"]).get(), 3);
         assert_eq!(served(running, vec![first, second, bob]), [2, 0, 1]);
+        assert_idle(&queue);
+    }
+
+    #[test]
+    fn a_tenant_with_one_slot_gets_the_first_that_a_busy_tenant_frees() {
+        let queue = queue_with(20, 5, true);
+        let run = |tenant: &str| queue.admit(tenant).now_or_never().unwrap().unwrap();
+        let mut loud = Vec::from(["loud"; 18].map(run));
+        let first = run("b");
+        let (mut more, second) = (waiting(&queue, "loud"), waiting(&queue, "b"));
+        drop(loud.pop());
+        let second = second.now_or_never().unwrap().unwrap();
+        assert!(more.as_mut().now_or_never().is_none());
+        let newcomer = run("c");
+        drop((more, loud, first, second, newcomer));
         assert_idle(&queue);
     }
 
