@@ -66,6 +66,7 @@ mod tag_names;
 pub mod text;
 mod threads;
 mod trace_pieces;
+mod usage;
 mod user;
 mod window;
 
@@ -96,6 +97,7 @@ use crate::{
     parity::TempoParity,
     queue::Queue,
     settings::FrontendSettings,
+    usage::CountedQueries,
 };
 
 /// The parts from which a [`Frontend`] is made.
@@ -175,6 +177,11 @@ impl Frontend {
             .map_err(|e| Error::invalid("query_frontend.url_deny_list").with_source(e))?;
         let metrics = Arc::new(Metrics::new(&parts.registry)?);
         register_build_info(&parts.registry, &parts.build)?;
+        let queries: Arc<dyn QueryService> = if parts.settings.tempo_parity {
+            Arc::new(TempoParity(parts.queries))
+        } else {
+            parts.queries
+        };
         Ok(Arc::new(Self {
             queue: Arc::new(Queue::new(
                 &parts.settings,
@@ -184,11 +191,7 @@ impl Frontend {
             flight: Arc::new(FlightState::new(&parts.registry)?),
             named_queries: Arc::default(),
             http_api_prefix: prefix.to_owned(),
-            queries: if parts.settings.tempo_parity {
-                Arc::new(TempoParity(parts.queries))
-            } else {
-                parts.queries
-            },
+            queries: Arc::new(CountedQueries { queries, metrics: metrics.clone() }),
             sql: parts.sql,
             analysis: parts.analysis,
             writer: parts.writer,

@@ -34,7 +34,10 @@ pub struct Metrics {
     searches_running: IntGauge,
     /// The calls of MCP tools. See `mcp`.
     pub(crate) mcp_calls: IntCounterVec,
-    /// The values of the label `user`.
+    /// The finished queries of each tenant. See `usage`.
+    pub(crate) queries: IntCounterVec,
+    pub(crate) inspected_bytes: IntCounterVec,
+    /// The values of the labels `user` and `tenant`.
     pub(crate) tenants: TenantLabels,
 }
 
@@ -97,6 +100,16 @@ impl Metrics {
                 "tempo_query_frontend_mcp_calls_total",
                 "MCP tool calls",
                 &["tool"],
+            )?,
+            queries: registry.counters(
+                "tempo_query_frontend_queries_total",
+                "Finished queries, except SQL",
+                &["op", "result", "tenant"],
+            )?,
+            inspected_bytes: registry.counters(
+                "tempo_query_frontend_bytes_inspected_total",
+                "Bytes inspected by successful queries, except SQL",
+                &["op", "tenant"],
             )?,
             tenants: TenantLabels::new(OTHER_TENANTS),
         })
