@@ -205,7 +205,11 @@ fn records_become_events_at_once_and_the_others_are_counted() {
     caught.push(attribute("exception.stacktrace", text("KeyError: 'cart'\n")));
     caught.push(integer("log.severity_number", 6));
     let thrown = [("exception.type", "RangeError"), ("exception.stacktrace", "at cart.js:3")];
-    span.events[0].attributes.push(integer("skein.log.time", START as i64 + 89));
+    span.events[0].attributes.extend([
+        attribute("exception.stacktrace", text("Traceback\nKeyError: 'sku'\n")),
+        attribute("skein.log.keys", text("exception.stacktrace")),
+        integer("skein.log.time", START as i64 + 89),
+    ]);
     span.events.extend([
         event(10, "log", low),
         event(20, "exception", caught),

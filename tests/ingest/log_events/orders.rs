@@ -155,7 +155,11 @@ fn compare_orders(test: &str, rounds: usize, deployment: &mut dyn Deployment) {
         let [first, second] = records.map(|records| logs(&records));
         let post = |turn, body: &Vec<u8>| {
             let post = || post_logs(&deployment.writer(turn), TENANT, body.clone());
-            until("records to be accepted", PATIENCE, || post().is_ok_and(|it| it.status == 200));
+            let is_accepted = |reply: Reply| {
+                println!("records: {} {}", reply.status, reply.text());
+                reply.status == 200
+            };
+            until("records to be accepted", PATIENCE, || post().is_ok_and(is_accepted));
         };
         post(turn, &first);
         export(&deployment.writer(turn), TENANT, &spans);
@@ -277,6 +281,7 @@ mod system {
             &mut all,
             json!({
                 "multitenancy_enabled": true,
+                "storage": { "trace": { "backend": "local", "local": { "path": dir.path().join("blocks") } } },
                 "cluster": { "timer_speedup": TIMER_SPEEDUP },
                 "compactor": { "compaction": { "compaction_cycle": "200ms" } },
                 "overrides": { "defaults": { "ingestion": { "tenant_shard_size": 2 } } },

@@ -1,20 +1,22 @@
 //! Merges a logged exception into the event with which the span has recorded it.
 //!
-//! That event takes the body and the severity of the nearest such record. Other records of the same
+//! That event takes the attributes that it lacks from the nearest such record. Other records of the same
 //! exception are separate failures, as in a retry loop, and stay events. A merge can be undone, so that a
 //! nearer record may arrive later.
 
 use super::{
-    BODY, EXCEPTION_MESSAGE, EXCEPTION_STACKTRACE, EXCEPTION_TYPE, LogCounts, MARK, RECORD_TIME,
-    SEVERITY_NUMBER, SEVERITY_TEXT, unite,
+    BODY, EXCEPTION_MESSAGE, EXCEPTION_STACKTRACE, EXCEPTION_TYPE, LogCounts, MARK, RECORD_KEYS,
+    RECORD_TIME, SEVERITY_NUMBER, SEVERITY_TEXT, unite,
 };
 use crate::{
     event::{Event, Pair},
-    otlp::wire::write_varint,
+    otlp::wire::{write_bytes_field, write_varint},
 };
 
-/// The attributes that a merge adds.
-const ADDED: [&str; 4] = [BODY, SEVERITY_NUMBER, SEVERITY_TEXT, RECORD_TIME];
+/// The attributes that a merge adds without listing them.
+const UNLISTED: [&str; 3] = [BODY, SEVERITY_NUMBER, SEVERITY_TEXT];
+const MARKS: [&str; 3] = [MARK, RECORD_TIME, RECORD_KEYS];
+const EXCEPTION: [&str; 3] = [EXCEPTION_TYPE, EXCEPTION_MESSAGE, EXCEPTION_STACKTRACE];
 
 /// The events of a span, with all merges undone.
 pub(super) struct SpanEvents {
@@ -28,12 +30,12 @@ impl SpanEvents {
             events.iter().cloned().partition(Event::is_logged);
         for event in &mut own {
             let Some(time_unix_nano) = event.record_time() else { continue };
-            let exception = [EXCEPTION_TYPE, EXCEPTION_MESSAGE, EXCEPTION_STACKTRACE];
-            let attributes = event.pairs(&[&exception[..], &ADDED[..3]].concat());
+            let is_of_record = |it: &&Pair| event.is_added(it) || is_one_of(it, &EXCEPTION);
+            let pairs = event.attributes.iter().filter(|it| !is_one_of(it, &MARKS));
             let mut record = Event { time_unix_nano, name: event.name.clone(), ..Event::default() };
-            record.extend(attributes, MARK, 0);
+            record.extend(pairs.filter(is_of_record).cloned().collect(), MARK, 0);
             logged.push(record);
-            event.attributes.retain(|pair| !is_one_of(pair, &ADDED));
+            event.attributes = event.sent_attributes().into_iter().cloned().collect();
         }
         Self { own, logged }
     }
@@ -50,13 +52,29 @@ impl SpanEvents {
     /// Returns the events as they are stored.
     pub(super) fn merged(self) -> Vec<Event> {
         let Self { mut own, mut logged } = self;
-        for event in &mut own {
+        let mut pairs = Vec::new();
+        for (number, event) in own.iter().enumerate() {
             let nearest = (0..logged.len())
                 .filter(|&at| event.takes(&logged[at]))
                 .min_by_key(|&at| logged[at].time_unix_nano.abs_diff(event.time_unix_nano));
-            if let Some(record) = nearest.map(|at| logged.remove(at)) {
-                event.extend(record.pairs(&ADDED[..3]), RECORD_TIME, record.time_unix_nano);
+            pairs.extend(nearest.map(|at| (number, logged.remove(at))));
+        }
+        // In a fast loop, the nearest record may be that of the next attempt. So restore their order.
+        pairs.sort_by_key(|(number, _)| own[*number].time_unix_nano);
+        for first in 0..pairs.len() {
+            let (earlier, later) = pairs.split_at_mut(first + 1);
+            let (number, record) = &mut earlier[first];
+            for (other_number, other) in later {
+                if other.time_unix_nano < record.time_unix_nano
+                    && own[*number].takes(other)
+                    && own[*other_number].takes(record)
+                {
+                    std::mem::swap(record, other);
+                }
             }
+        }
+        for (number, record) in pairs {
+            own[number].merge(record);
         }
         own.append(&mut logged);
         own
@@ -69,7 +87,7 @@ impl Event {
         self.is_exception()
             && record.is_exception()
             && record.is_same_exception(self)
-            && !self.attributes.iter().any(|pair| is_one_of(pair, &ADDED))
+            && !self.attributes.iter().any(|it| is_one_of(it, &UNLISTED) || is_one_of(it, &MARKS))
     }
 
     /// Returns the time of the record that this event was, or has taken.
@@ -83,11 +101,32 @@ impl Event {
     /// Returns the attributes with which the span has sent this event.
     pub(crate) fn sent_attributes(&self) -> Vec<&Pair> {
         let is_merged = self.record_time().is_some();
-        self.attributes.iter().filter(|pair| !is_merged || !is_one_of(pair, &ADDED)).collect()
+        self.attributes.iter().filter(|pair| !is_merged || !self.is_added(pair)).collect()
     }
 
-    fn pairs(&self, keys: &[&str]) -> Vec<Pair> {
-        self.attributes.iter().filter(|pair| is_one_of(pair, keys)).cloned().collect()
+    /// Returns true if the merge into this event has added `pair`.
+    fn is_added(&self, pair: &Pair) -> bool {
+        let mut listed = self.text(RECORD_KEYS).split(|&byte| byte == b',');
+        is_one_of(pair, &UNLISTED)
+            || is_one_of(pair, &MARKS)
+            || (!pair.0.is_empty() && listed.any(|key| key == pair.0))
+    }
+
+    fn merge(&mut self, record: Self) {
+        let mut pairs = record.attributes;
+        pairs.retain(|pair| {
+            let can_be_listed = !pair.0.is_empty() && !pair.0.contains(&b',');
+            let is_new = self.attributes.iter().all(|(key, _)| *key != pair.0);
+            can_be_listed && is_new && !is_one_of(pair, &MARKS)
+        });
+        let listed = pairs.iter().filter(|pair| !is_one_of(pair, &UNLISTED));
+        let keys = listed.map(|(key, _)| &key[..]).collect::<Vec<_>>().join(&b',');
+        if !keys.is_empty() {
+            let mut value = Vec::new();
+            write_bytes_field(&mut value, 1, &keys);
+            pairs.push((RECORD_KEYS.into(), value));
+        }
+        self.extend(pairs, RECORD_TIME, record.time_unix_nano);
     }
 
     /// Adds `pairs` and an integer attribute.

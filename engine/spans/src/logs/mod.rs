@@ -25,6 +25,9 @@ use crate::event::Event;
 pub const MARK: &str = "skein.log";
 /// The integer attribute of a span's own event into which a record is merged: the time of that record.
 pub const RECORD_TIME: &str = "skein.log.time";
+/// The other keys that such an event has from its record, besides the body and the severity. Commas
+/// separate them.
+pub const RECORD_KEYS: &str = "skein.log.keys";
 /// The attribute with the body of the record.
 pub const BODY: &str = "log.body";
 /// The attribute with the severity of the record, from 1 (`TRACE`) to 24 (`FATAL4`).
@@ -93,7 +96,7 @@ impl Event {
     }
 
     /// Returns true if both events are the same record. A resent record may have another [`MARK`], and
-    /// one that was merged has kept only its body.
+    /// one that was merged has the exception as the span describes it.
     fn is_same_record(&self, other: &Self) -> bool {
         if self.time_unix_nano != other.time_unix_nano {
             return false;

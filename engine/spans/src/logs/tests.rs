@@ -114,11 +114,16 @@ fn a_recorded_exception_takes_only_the_nearest_of_its_records_in_any_order() {
     let failure = |time, body: Option<u64>, mark: Option<(&str, i64)>| {
         let mut event = sent(time, "exception", &[(EXCEPTION_TYPE, "Refused")]);
         event.attributes.extend(body.map(|it| attribute(BODY, text(&format!("attempt {it}")))));
+        event.attributes.extend(body.map(|it| attribute("try", Value::IntValue(it as i64))));
         event.attributes.extend(mark.map(|(key, value)| attribute(key, Value::IntValue(value))));
         event
     };
     let attempt = |time| failure(time, Some(time), Some((MARK, 0)));
-    let merged = |time| failure(4, Some(time), Some((RECORD_TIME, time as i64)));
+    let merged = |time| {
+        let mut event = failure(4, Some(time), Some((RECORD_TIME, time as i64)));
+        event.attributes.push(attribute(RECORD_KEYS, text("try")));
+        event
+    };
     let with = |events| Span { events, ..full_span() };
     let mut oracle = SpanBuilder::default();
     push(&mut oracle, &with(vec![merged(3), attempt(1), attempt(2)]));
@@ -139,6 +144,20 @@ fn a_recorded_exception_takes_only_the_nearest_of_its_records_in_any_order() {
             }
         }
         assert_eq!(contents(&mut builder), contents(&mut oracle), "case {case}");
+    }
+}
+
+#[test]
+fn the_exceptions_of_a_fast_loop_take_their_records_in_order() {
+    let failure = |time, more: &[(&str, &str)]| {
+        parsed(&sent(time, "exception", &[&[(EXCEPTION_TYPE, "Refused")], more].concat()))
+    };
+    // Each record is nearer to the next or to the previous attempt than to its own.
+    for times in [[1, 11, 21], [19, 29, 39]] {
+        let mut events = merge::SpanEvents::of(&[10, 20, 30].map(|time| failure(time, &[])));
+        events.add(times.map(|time| failure(time, &[(MARK, "0")])).into());
+        let taken = events.merged().iter().map(Event::record_time).collect::<Vec<_>>();
+        assert_eq!(taken, times.map(Some));
     }
 }
 
