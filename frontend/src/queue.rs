@@ -175,6 +175,11 @@ impl TenantQueue {
     }
 }
 
+/// Returns the number of extra slots. A limit of one query stays exact.
+fn extra_slots(running_max: usize) -> usize {
+    (running_max / EXTRA_DIVISOR).max(usize::from(running_max > 1))
+}
+
 /// Subtracts one from the number of `key`, and removes it at zero.
 fn count_down<K: Borrow<Q> + Hash + Eq, Q: Hash + Eq + ?Sized>(
     counts: &mut HashMap<K, usize>,
@@ -347,7 +352,7 @@ impl Queue {
     ) -> Self {
         let running_max = settings.max_concurrent_queries;
         let kept = if multitenancy_enabled { running_max.div_ceil(KEPT_DIVISOR) } else { 0 };
-        let extra_free = running_max / EXTRA_DIVISOR;
+        let extra_free = extra_slots(running_max);
         Self {
             waiting_max: settings.max_outstanding_per_tenant,
             state: Mutex::new(State { running_max, kept, extra_free, ..State::default() }),
@@ -567,7 +572,7 @@ mod tests {
         );
         assert_eq!((queue.metrics.queries_running.get(), state.held.len()), (0, 0));
         assert!(state.queued.is_empty());
-        let extra = state.running_max / EXTRA_DIVISOR;
+        let extra = extra_slots(state.running_max);
         assert_eq!((state.extra_free, state.lookup_round_robin.len()), (extra, 0));
     }
 
@@ -694,6 +699,14 @@ mod tests {
         );
         running.clear();
         assert_idle(&queue);
+    }
+
+    #[test]
+    fn lookups_have_an_extra_slot_among_few() {
+        let queue = queue(2, 2);
+        let _scans = [(); 2].map(|()| queue.admit("a").now_or_never().unwrap().unwrap());
+        let _first = queue.admit_as("a", Class::Lookup).now_or_never().unwrap().unwrap();
+        drop(waiting_as(&queue, "a", Class::Lookup));
     }
 
     #[test]

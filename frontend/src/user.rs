@@ -22,12 +22,17 @@ impl User {
         Self(BuildHasherDefault::<DefaultHasher>::default().hash_one(name))
     }
 
-    /// Returns the user of a request: its key or the subject of its token, or else Grafana's user.
+    /// Returns the user of a request: its key or the subject of its token, and Grafana's user.
     /// The requests of MCP tools have their caller in `extensions`.
     pub(crate) fn of(extensions: &Extensions, headers: &HeaderMap) -> Self {
         let key = key_name(extensions).map(str::as_bytes);
-        let name = key.or_else(|| headers.get(GRAFANA_HEADER).map(HeaderValue::as_bytes));
-        extensions.get::<Self>().copied().or_else(|| name.map(Self::named)).unwrap_or_default()
+        let names = [key, headers.get(GRAFANA_HEADER).map(HeaderValue::as_bytes)];
+        // All users of a Grafana share the key of its data source.
+        let hash = names
+            .into_iter()
+            .flatten()
+            .fold(0, |hash, name| u64::rotate_left(hash, 1) ^ Self::named(name).0);
+        extensions.get::<Self>().copied().unwrap_or(Self(hash))
     }
 
     /// Returns the user for whom this task works. It is anonymous outside of [`Self::scope`].
