@@ -240,8 +240,9 @@ impl Ask<'_> {
         let is_grpc = path.trim_start_matches('/').split('/').next().unwrap().contains('.');
         let client = if is_grpc { self.grpc } else { self.http };
         let url = format!("{}{path}", self.to);
-        let is_receiver =
-            ["/v1/traces", "/spans", "/api/traces"].iter().any(|end| path.ends_with(end));
+        let is_receiver = ["/v1/traces", "/v1/logs", "/spans", "/api/traces"]
+            .iter()
+            .any(|end| path.ends_with(end));
         let mut request = if is_grpc || is_receiver { client.post(url) } else { client.get(url) };
         if is_grpc {
             let mut framed = vec![0];

@@ -25,6 +25,9 @@ use crate::{
 const SENDERS: &[&str] = &[
     "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
     "/opentelemetry.proto.experimental.arrow.v1.ArrowTracesService/ArrowTraces",
+    "/opentelemetry.proto.collector.logs.v1.LogsService/Export",
+    "/v1/logs",
+    "/otlp/v1/logs",
     "/v1/traces",
     "/otlp/v1/traces",
     "/jaeger/api/traces",
