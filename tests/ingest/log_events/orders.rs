@@ -251,8 +251,8 @@ mod system {
 
     impl Deployment for Fleet {
         fn writer(&self, turn: usize) -> Client {
-            let mut writers = self.clients("write");
-            writers.swap_remove(turn % writers.len())
+            let writers = self.running("write");
+            self.members[writers[turn % writers.len()]].client.clone()
         }
 
         fn reader(&self) -> Client {
@@ -262,7 +262,7 @@ mod system {
         fn flush(&self) {
             // A query succeeds only when the WAL of a killed ingester has been taken over.
             answer(&self.reader(), TENANT, "/api/metrics/query_range", "{ } | rate()");
-            self.clients("write").iter().for_each(Client::flush);
+            self.running("write").into_iter().for_each(|at| self.members[at].client.flush());
         }
 
         fn crash(&mut self) {
