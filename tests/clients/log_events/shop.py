@@ -73,7 +73,8 @@ def unhandled(kind: str) -> str:
 @app.get("/ask")
 def ask() -> str:
     with HTTPServer(("127.0.0.1", 0), Model) as model:
-        threading.Thread(target=model.handle_request).start()
+        # If the client fails before it connects, this thread waits forever. It must not keep the process alive.
+        threading.Thread(target=model.handle_request, daemon=True).start()
         client = openai.OpenAI(base_url=f"http://127.0.0.1:{model.server_port}/v1", api_key="none", max_retries=0)
         client.chat.completions.create(
             model="small",
