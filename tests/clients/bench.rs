@@ -10,13 +10,14 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::support::{
+    children,
     harness::{Server, binary, tests_dir, wait},
     otlp,
     tools::python,
 };
 
 fn bench(arguments: &[&str]) -> Output {
-    Command::new(binary()).arg("bench").args(arguments).stdin(Stdio::null()).output().unwrap()
+    children::output(Command::new(binary()).arg("bench").args(arguments), Stdio::null()).unwrap()
 }
 
 fn report(arguments: &[&str]) -> Value {

@@ -1,5 +1,6 @@
 //! Code that the suites share: the process under test, requests, stores and other programs.
 
+pub mod children;
 pub mod fleet;
 pub mod network;
 pub mod old_log;

@@ -5,14 +5,15 @@ use std::{
     io::{BufRead, BufReader},
     net::SocketAddr,
     process::{Child, Command, Stdio},
+    sync::mpsc,
 };
 
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{
-    assert_system_test,
-    harness::{self, Addresses, Client},
+    assert_system_test, children,
+    harness::{self, Addresses, Client, PATIENCE},
 };
 
 /// The processes, and where each listens: by name and port.
@@ -52,19 +53,27 @@ impl Processes {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut listening = BTreeMap::new();
         let output = BufReader::new(command.stdout.take().unwrap());
-        for line in output.lines() {
-            let line = line.unwrap();
+        let (sender, lines) = mpsc::channel();
+        std::thread::spawn(move || {
+            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        let mut cluster = Self { command, listening: BTreeMap::new(), _dir: dir };
+        loop {
+            let line = lines.recv_timeout(PATIENCE).unwrap_or_else(|problem| {
+                let status = cluster.command.try_wait();
+                panic!("the cluster is not ready ({problem}, {status:?}): {:?}", cluster.listening)
+            });
             if line.starts_with("skein: cluster ready") {
-                return Self { command, listening, _dir: dir };
+                return cluster;
             }
             let words: Vec<&str> = line.split_whitespace().collect();
             if let [name, port @ .., address] = &words[..] {
-                listening.insert(((*name).to_owned(), port.join(" ")), (*address).to_owned());
+                cluster
+                    .listening
+                    .insert(((*name).to_owned(), port.join(" ")), (*address).to_owned());
             }
         }
-        panic!("the cluster ended before it was ready: {:?}", command.wait());
     }
 
     pub fn at(&self, name: &str, port: &str) -> SocketAddr {
@@ -99,14 +108,19 @@ impl Processes {
     pub fn stop(mut self) -> bool {
         let pid = self.command.id().to_string();
         assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
-        self.command.wait().unwrap().success()
+        let ended = children::wait_for_exit(&mut self.command);
+        ended.unwrap_or_else(|killed| panic!("the cluster did not stop; {killed}")).success()
     }
 }
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        // SIGTERM makes the command end its processes. After `stop`, this call fails as expected.
-        drop(Command::new("kill").arg(self.command.id().to_string()).status());
-        drop(self.command.wait());
+        // SIGTERM makes the command end its processes. After `stop`, its id may be another process's.
+        if matches!(self.command.try_wait(), Ok(None)) {
+            drop(Command::new("kill").arg(self.command.id().to_string()).status());
+        }
+        if let Err(killed) = children::wait_for_exit(&mut self.command) {
+            assert!(std::thread::panicking(), "the cluster did not stop; {killed}");
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use crate::support::{
+    children,
     harness::{PATIENCE, tests_dir, until},
     ports::free_port,
 };
@@ -20,9 +21,7 @@ pub const AZURE_KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
 fn run(command: &mut Command) -> Result<Output, String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
+    let output = children::output(command, Stdio::null())
         .map_err(|error| format!("{command:?} did not start: {error}"))?;
     if output.status.success() {
         return Ok(output);
@@ -95,7 +94,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> String {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input).unwrap();
     file.rewind().unwrap();
-    let output = command.stdin(file).output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
+    let output = children::output(command, file).unwrap_or_else(|e| panic!("{command:?}: {e}"));
     let problem = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {problem}");
     String::from_utf8(output.stdout).unwrap()

@@ -24,6 +24,7 @@ use skein_proto::otlp::{
 use tonic::{codec::CompressionEncoding, codegen::http::uri::PathAndQuery, transport::Channel};
 
 use crate::{
+    effort::scaled,
     otlp::{self, TraceId},
     otlp_json,
 };
@@ -54,9 +55,23 @@ fn runtime() -> &'static tokio::runtime::Runtime {
     })
 }
 
-/// Runs a future to its end; tests are plain functions.
+/// Returns the time after which a future or a program counts as hung. Either may do the work of a
+/// whole test. Without a multiplier, an unoptimised test fails before `.ci/report` ends the run.
+pub fn hang_timeout() -> Duration {
+    // Only the soak is optimised, and some of its tests are long at any multiplier.
+    let minutes: u64 = if cfg!(debug_assertions) { 8 } else { 60 };
+    Duration::from_secs(60 * scaled(minutes))
+}
+
+/// Runs a future to its end; tests are plain functions. Fails after [`hang_timeout`].
+#[track_caller]
 pub fn wait<F: Future>(future: F) -> F::Output {
-    runtime().block_on(future)
+    // Without optimisation, each wrapper would copy a large future on the stack.
+    let (future, timeout) = (Box::pin(future), hang_timeout());
+    match runtime().block_on(async { tokio::time::timeout(timeout, future).await }) {
+        Ok(output) => output,
+        Err(_) => panic!("a future did not end within {timeout:?}"),
+    }
 }
 
 /// Runs a future in the background of the test.
