@@ -22,6 +22,7 @@
 //! | [`retention`] | marks and deletes blocks |
 //! | `safeguards` | announces deletions, and holds back doubtful ones |
 //! | [`verify`] | verifies stored objects, for `skein verify` and the scrubber |
+//! | `read_only` | a store that is verified or restored from; counts and paces its requests |
 //! | [`grace`] | keeps the files for a day when the settings retain less than before |
 //! | [`holds`] | decides what may be destroyed while something can be undone |
 //! | [`restore`] | brings back expired blocks, and merges a backup into the store |
@@ -52,6 +53,7 @@ mod metrics;
 mod parts;
 mod processes;
 mod queue;
+mod read_only;
 pub mod redaction;
 mod repetition;
 pub mod restore;

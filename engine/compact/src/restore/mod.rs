@@ -15,7 +15,6 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `backup` | reads a backup, and its replicas |
 //! | `inventory` | lists what a store has |
 //! | `erasures` | the deletions that a restore must respect, open again or undo |
 //! | `unreadable` | replaces the unreadable records that a plan needs |
@@ -31,7 +30,6 @@
 //! | `resumption` | records the copies for the next restore |
 //! | `execution` | the order of the writes |
 
-mod backup;
 mod copying;
 mod coverage;
 mod downloads;
@@ -68,11 +66,8 @@ use skein_catalog::{
 use skein_spans::BlockId;
 use skein_store::corruption;
 
-use self::{
-    backup::Backup, downloads::Downloads, inventory::Inventory, staging::Staging,
-    verdicts::Verdicts,
-};
-use crate::CompactionSettings;
+use self::{downloads::Downloads, inventory::Inventory, staging::Staging, verdicts::Verdicts};
+use crate::{CompactionSettings, read_only::ReadOnly};
 
 /// The number of blocks that are read or written at the same time, if the memory allows it.
 const BLOCKS_AT_ONCE: usize = 32;
@@ -264,9 +259,8 @@ impl Restore {
         settings: CompactionSettings,
         options: RestoreOptions,
     ) -> Self {
-        let backup = backup.map(|store| {
-            Arc::new(Backup { store, tenant: tenant.clone() }) as Arc<dyn ObjectStore>
-        });
+        let backup = backup
+            .map(|store| Arc::new(ReadOnly::backup(store, tenant.clone())) as Arc<dyn ObjectStore>);
         let progress: Progress = Arc::new(|_, _, _| ());
         let context = Context {
             store,

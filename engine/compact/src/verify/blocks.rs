@@ -23,8 +23,8 @@ use skein_catalog::{
 use skein_spans::{BlockId, TraceId};
 use skein_store::corruption;
 
-use super::{Depth, Integrity, ObjectKind, Problem, Verdict, Verifier, reads::Reads};
-use crate::ids::read_trace_ids;
+use super::{Depth, Integrity, ObjectKind, Problem, Verdict, Verifier};
+use crate::{ids::read_trace_ids, read_only::ReadOnly};
 
 /// A Tempo block is decoded in slices of about this many spans.
 const SLICE_SPANS: u64 = 65_536;
@@ -34,7 +34,7 @@ const SLICE_SPANS: u64 = 65_536;
 /// which names the first corrupt or missing object; `Unreadable`; `Unavailable` if the store fails.
 pub async fn verify_block(store: &Arc<dyn ObjectStore>, meta: &BlockMeta) -> Result<Integrity> {
     let plain = store.clone();
-    let store: Arc<dyn ObjectStore> = Arc::new(Reads::new(store.clone(), Arc::new(())));
+    let store: Arc<dyn ObjectStore> = Arc::new(ReadOnly::new(store.clone(), Arc::new(())));
     let mut verdict = Verdict::default();
     verify_content(&store, meta, Depth::Full, &mut verdict).await;
     let Some(first) = verdict.findings.first() else {

@@ -9,11 +9,9 @@
 //! | `blocks` | verifies the directory of a block |
 //! | `segments` | verifies an index segment |
 //! | `state` | verifies manifests, kept lists, deletion requests and other small objects |
-//! | `reads` | counts and paces requests, and keeps them away from the disk cache |
 
 mod blocks;
 mod items;
-mod reads;
 mod segments;
 mod state;
 
@@ -30,8 +28,9 @@ use skein_spans::BlockId;
 pub use skein_store::checksum::Integrity;
 use skein_store::corruption;
 
-use self::reads::Reads;
-pub use self::{blocks::verify_block, items::Item, reads::Meter, segments::verify_segment};
+pub use self::{blocks::verify_block, items::Item, segments::verify_segment};
+pub use crate::read_only::Meter;
+use crate::read_only::ReadOnly;
 
 /// The memory for the block lists of index segments.
 const CACHE_BYTES: u64 = 32 << 20;
@@ -167,7 +166,7 @@ pub struct Verifier {
 impl Verifier {
     /// Makes a verifier of `store` that tells `meter` of each request.
     pub fn new(store: Arc<dyn ObjectStore>, depth: Depth, meter: Arc<dyn Meter>) -> Self {
-        let store: Arc<dyn ObjectStore> = Arc::new(Reads::new(store, meter));
+        let store: Arc<dyn ObjectStore> = Arc::new(ReadOnly::new(store, meter));
         Self {
             segments: IndexSegments::new(store.clone(), CACHE_BYTES),
             store,

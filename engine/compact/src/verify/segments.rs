@@ -24,9 +24,8 @@ use skein_summary::{
     tables::{TableDirectory, TableReader},
 };
 
-use super::{
-    Finding, Integrity, ObjectKind, Problem, Verdict, Verifier, items::Target, reads::Reads,
-};
+use super::{Finding, Integrity, ObjectKind, Problem, Verdict, Verifier, items::Target};
+use crate::read_only::ReadOnly;
 
 /// Verifies all sections that `segment` names, and the chunks that these refer to. They have had
 /// checksums in all versions. Does not use the disk cache. Cost: a request per section and chunk.
@@ -36,7 +35,7 @@ pub async fn verify_segment(
     tenant: &TenantId,
     segment: &IndexSegment,
 ) -> Result<Integrity> {
-    let segments = IndexSegments::new(Arc::new(Reads::new(store.clone(), Arc::new(()))), 0);
+    let segments = IndexSegments::new(Arc::new(ReadOnly::new(store.clone(), Arc::new(()))), 0);
     let mut sections = vec![segment.blocks];
     sections.extend(segment.hidden.into_iter().chain(segment.suspects));
     if let Some(section) = segment.names {

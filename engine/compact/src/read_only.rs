@@ -1,4 +1,5 @@
-//! The store as a verifier sees it: read-only, without the disk cache, and metered.
+//! A store that can only be read. A verifier reads it metered and without the disk cache, and a restore
+//! reads a backup with its replicas.
 
 use std::{fmt, sync::Arc};
 
@@ -9,12 +10,19 @@ use object_store::{
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
     path::Path,
 };
+use skein_base::tenant::TenantId;
+use skein_catalog::{
+    manifest::manifest_path,
+    replicas::{manifest_replica_path, segment_replica_path},
+    segment::segments_path,
+};
+use skein_spans::BlockId;
 use skein_store::Uncached;
 
 /// Most stores list this many objects per request.
 const PAGE_OBJECTS: usize = 1_000;
 
-/// Learns of the requests of a [`Verifier`](super::Verifier), which waits for each call. So it can
+/// Learns of the requests of a [`Verifier`](crate::verify::Verifier), which waits for each call. So it can
 /// show progress, or keep a budget.
 #[async_trait]
 pub trait Meter: fmt::Debug + Send + Sync + 'static {
@@ -29,30 +37,55 @@ impl Meter for () {
 }
 
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(crate) struct ReadOnly {
     inner: Arc<dyn ObjectStore>,
     meter: Arc<dyn Meter>,
+    backup_of: Option<TenantId>,
 }
 
-impl Reads {
-    pub(super) fn new(inner: Arc<dyn ObjectStore>, meter: Arc<dyn Meter>) -> Self {
-        Self { inner, meter }
+impl ReadOnly {
+    pub(crate) fn new(inner: Arc<dyn ObjectStore>, meter: Arc<dyn Meter>) -> Self {
+        Self { inner, meter, backup_of: None }
+    }
+
+    /// Opens the backup of a tenant. A manifest or index segment that it lacks is read from its
+    /// [replica](skein_catalog::replicas): the backup commands of `41e73e2e` copy only those.
+    pub(crate) fn backup(inner: Arc<dyn ObjectStore>, tenant: TenantId) -> Self {
+        Self { inner, meter: Arc::new(()), backup_of: Some(tenant) }
     }
 }
 
-impl fmt::Display for Reads {
+fn replica_of(tenant: &TenantId, path: &Path) -> Option<Path> {
+    if *path == manifest_path(tenant) {
+        return Some(manifest_replica_path(tenant));
+    }
+    let segment = BlockId::parse(path.filename()?).ok()?;
+    path.prefix_matches(&segments_path(tenant)).then(|| segment_replica_path(tenant, segment))
+}
+
+impl fmt::Display for ReadOnly {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.inner, f)
     }
 }
 
 fn read_only() -> Error {
-    Error::NotSupported { source: "a verifier only reads".into() }
+    Error::NotSupported { source: "verifying a store or restoring from it only reads".into() }
 }
 
 #[async_trait]
-impl ObjectStore for Reads {
+impl ObjectStore for ReadOnly {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        // Nothing waits for the reads of a backup, and a diagnosis streams whole data files.
+        if let Some(tenant) = &self.backup_of {
+            let found = self.inner.get_opts(location, options.clone()).await;
+            return match (found, replica_of(tenant, location)) {
+                (Err(Error::NotFound { .. }), Some(replica)) => {
+                    self.inner.get_opts(&replica, options).await
+                }
+                (found, _) => found,
+            };
+        }
         let is_head = options.head;
         // Reading through the cache would verify the cache, and displace what queries need.
         let options = match options.extensions.get::<Uncached>() {
