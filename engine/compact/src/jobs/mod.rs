@@ -13,7 +13,7 @@
 //! | `reading` | opens and reads blocks, and records damage |
 //! | `loading` | reads the columns of a row group |
 //! | `outcome` | the report of a job, and its effect on the manifest |
-//! | `filtering` | copies a block without some traces |
+//! | `filtering` | copies some rows of a block |
 //! | `remnant` | what stays of a segment whose blocks are indexed again |
 //! | `suspects` | the section with traces that may have parts beyond the lookback window |
 

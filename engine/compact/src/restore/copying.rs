@@ -2,12 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use arrow::{
-    array::{Array, ArrayRef, BooleanArray, Int32Array, Int64Array},
-    compute::filter_record_batch,
-    datatypes::FieldRef,
-    record_batch::RecordBatch,
-};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart, path::Path};
 use skein_base::error::{Error, Result};
@@ -19,23 +13,17 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{Blocks, IndexSegments, IndexedBlock, SegmentWriter, segment_path},
 };
-use skein_spans::{
-    BlockId,
-    builder::SpanBuilder,
-    read::{ints, small_ints},
-};
+use skein_spans::BlockId;
 
 use super::{
     Context, Side,
     downloads::{self, PART_BYTES, REQUESTS_AT_ONCE, content_of},
     verdicts::verify_stored,
 };
-use crate::merger::{span_bytes, write_spans};
+use crate::jobs::filtering::{copy_rows, write_error};
 
 /// The memory for rewriting a block, as a multiple of its unpacked size.
 const REWRITE_FACTOR: u64 = 3;
-const PARENT_ID: &str = "parent_span_id";
-const PARENT_DISTANCE: &str = "parent_distance";
 
 /// Writes some rows of a block as the block `id`. Cost: these rows are in memory.
 pub(super) async fn rewrite(
@@ -48,64 +36,7 @@ pub(super) async fn rewrite(
     let work_bytes = original.unpacked_bytes.unwrap_or(u64::MAX).saturating_mul(REWRITE_FACTOR);
     let download = downloads::block(context, side, original, work_bytes).await?;
     let block = OpenBlock::open(download.store.clone(), original.clone()).await?;
-    let (index, schema) = (block.index(), block.schema());
-    let (columns, events, mut builder) =
-        (schema.columns(), schema.event_columns(), SpanBuilder::default());
-    for (number, group) in index.row_groups.iter().enumerate() {
-        let first = u64::from(group.first_row);
-        if !rows.overlaps(&(first..first + u64::from(group.rows))) {
-            continue;
-        }
-        let (batch, _) = block.read(number, &columns, &events, None).await?;
-        builder.append_batch(
-            &selected(&batch, rows, first)?,
-            schema,
-            &index.resources,
-            &index.scopes,
-        )?;
-    }
-    let bytes = span_bytes(&block).saturating_mul(rows.count()) / block.meta().total_spans.max(1);
-    let written =
-        write_spans(&*context.store, &context.tenant, id, builder, Some(bytes), index.version())
-            .await;
-    let written = written.map_err(|error| write_error(context, id, error))?;
-    Ok(BlockMeta {
-        created_unix_nano: original.created_unix_nano,
-        compaction_level: original.compaction_level,
-        replication_factor: 1,
-        wal: original.wal.clone(),
-        downsampled: original.downsampled,
-        ..written
-    })
-}
-
-/// Returns `rows` of a row group that begins with the row `first`. They need not be whole traces, so
-/// each row names its parent by id instead of by distance.
-fn selected(batch: &RecordBatch, rows: &Ranges, first: u64) -> Result<RecordBatch> {
-    let (ids, outside) = (ints(batch, "span_id")?, ints(batch, PARENT_ID)?);
-    let distances = small_ints(batch, PARENT_DISTANCE)?;
-    let parent = |row: usize| match usize::try_from(distances.value(row)) {
-        Ok(distance) if (1..=row).contains(&distance) => Some(ids.value(row - distance)),
-        _ => outside.is_valid(row).then(|| outside.value(row)),
-    };
-    let parents: ArrayRef = Arc::new((0..batch.num_rows()).map(parent).collect::<Int64Array>());
-    let none: ArrayRef = Arc::new(Int32Array::from(vec![0; batch.num_rows()]));
-    let column = |(field, old): (&FieldRef, &ArrayRef)| match field.name().as_str() {
-        PARENT_ID => parents.clone(),
-        PARENT_DISTANCE => none.clone(),
-        _ => old.clone(),
-    };
-    let columns = batch.schema_ref().fields().iter().zip(batch.columns()).map(column).collect();
-    let wanted: Vec<bool> =
-        (0..batch.num_rows() as u64).map(|it| rows.contains(first + it)).collect();
-    let whole = RecordBatch::try_new(batch.schema(), columns)?;
-    Ok(filter_record_batch(&whole, &BooleanArray::from(wanted))?)
-}
-
-/// A write error must never be reported as corruption of the source.
-fn write_error(context: &Context, id: BlockId, error: Error) -> Error {
-    let directory = block_path(&context.tenant, id);
-    Error::unavailable(format!("failed to write {directory}")).with_source(error)
+    copy_rows(&*context.store, original, &block, rows, id).await
 }
 
 fn path_in(directory: &Path, object: &ObjectMeta) -> Path {
@@ -132,7 +63,7 @@ pub(super) async fn copy(context: &Context, original: &BlockMeta, id: BlockId) -
             }
         }
         let uploaded = stream::iter(uploads).buffered(REQUESTS_AT_ONCE).try_collect::<()>().await;
-        uploaded.map_err(|error| write_error(context, id, error.into()))?;
+        uploaded.map_err(|error| write_error(&context.tenant, id, error.into()))?;
     }
     Ok(objects.iter().map(|object| object.size).sum())
 }

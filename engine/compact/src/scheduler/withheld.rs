@@ -2,16 +2,17 @@
 //! nothing proves that other blocks have them. Duplicates count once.
 
 use skein_base::{clock::Stopwatch, error::Result};
-
+use skein_blocks::open_block::OpenBlock;
 use skein_catalog::{
-    WithheldBlock,
+    BlockMeta, WithheldBlock,
     meta::{DATA_NAME, write_meta},
+    ranges::Ranges,
 };
 use skein_spans::BlockId;
 use skein_store::corruption;
 
 use super::pass::Pass;
-use crate::{jobs::filtering::copy_without, merger::discard};
+use crate::jobs::filtering::copy_rows;
 
 /// A block is copied in memory, and Tempo blocks can be far larger than ours.
 const TEMPO_BYTES_MAX: u64 = 32 << 20;
@@ -47,11 +48,10 @@ async fn replace(
         let problem = "this Tempo block has erased traces and cannot be rewritten; move its directory out of the store";
         return Err(corruption::found(&meta.object_path(DATA_NAME), problem));
     }
-    let id = BlockId::random();
-    let copy = copy_without(&pass.parts.store, meta, traces, id).await;
-    if copy.is_err() {
-        discard(pass.store, pass.id, id).await;
-    }
+    let block = OpenBlock::open(pass.parts.store.clone(), meta.clone()).await?;
+    let others = block.index().traces.all().filter(|(id, _)| traces.binary_search(id).is_err());
+    let rows: Ranges = others.map(|(_, rows)| rows.start as u64..rows.end as u64).collect();
+    let copy = copy_rows(pass.store, meta, &block, &rows, BlockId::random()).await?;
     // Without a marker, the copy gives the manifest a new epoch, and open requests wait for it.
-    write_meta(pass.store, &copy?).await
+    write_meta(pass.store, &BlockMeta { replaces: vec![meta.id], ..copy }).await
 }
