@@ -9,16 +9,12 @@ const SPAN_BYTES: u64 = 100;
 /// The assumed size of a span in a block whose meta lacks [`BlockMeta::unpacked_bytes`].
 const USUAL_SPAN_BYTES: u64 = 300;
 
-/// Returns the memory that a block adds to a merge, according to its meta.
-pub(super) fn of_block(block: &BlockMeta) -> u64 {
-    let guess = || block.total_spans.saturating_mul(USUAL_SPAN_BYTES).max(block.data_bytes);
-    of_unpacked(block, block.unpacked_bytes.unwrap_or_else(guess))
-}
-
-/// Returns the memory that a block of `unpacked_bytes` adds to a merge. All its spans are held as
+/// Returns the memory that a block adds to a merge, according to its meta. All its spans are held as
 /// columns. One row group has three more copies while it is decoded and encoded. The new file is
 /// held as pages, and in a buffer that grows.
-pub(super) fn of_unpacked(block: &BlockMeta, unpacked_bytes: u64) -> u64 {
+pub(super) fn of_block(block: &BlockMeta) -> u64 {
+    let guess = || block.total_spans.saturating_mul(USUAL_SPAN_BYTES).max(block.data_bytes);
+    let unpacked_bytes = block.unpacked_bytes.unwrap_or_else(guess);
     let row_group_bytes = unpacked_bytes / u64::from(block.row_groups.max(1));
     unpacked_bytes
         .saturating_add(row_group_bytes.saturating_mul(3))

@@ -63,7 +63,7 @@ impl BlockMerger {
         Self { spans_max, ..self }
     }
 
-    /// Refuses merges that need more memory, and divides blocks of Grafana Tempo so that they fit.
+    /// Divides blocks of Grafana Tempo so that each part fits into this memory.
     pub fn within(self, memory_bytes: u64) -> Self {
         Self { memory_bytes, ..self }
     }
@@ -78,32 +78,6 @@ impl BlockMerger {
             return Ok((slices, self.spans_max));
         }
         Ok((open(fitting).await?, fitting))
-    }
-
-    /// Opens the inputs of a merge. Errors: those of opening; `Exhausted` if the merge needs too
-    /// much memory. That happens only with blocks of our own format.
-    async fn open(&self, inputs: &[Arc<BlockMeta>]) -> Result<Vec<OpenBlock>> {
-        let (mut blocks, mut needed) = (Vec::new(), 0u64);
-        for input in inputs {
-            let block = OpenBlock::open(self.store.clone(), input.clone()).await;
-            let block = block.inspect_err(|error| self.report(input, error))?;
-            if input.tempo.is_none() {
-                let unpacked = span_bytes(&block) + shared_bytes(&block);
-                needed = needed.saturating_add(memory::of_unpacked(input, unpacked));
-            }
-            if needed > self.memory_bytes {
-                return Err(Error::new(
-                    ErrorKind::Exhausted,
-                    format!(
-                        "compaction needs at least {needed} bytes of memory, but its budget is \
-                         {}; give this process more memory",
-                        self.memory_bytes
-                    ),
-                ));
-            }
-            blocks.push(block);
-        }
-        Ok(blocks)
     }
 
     /// Writes the spans of a block of Grafana Tempo as several blocks without metas. `ids` gets the
@@ -180,7 +154,7 @@ impl BlockMerger {
     /// Writes a block with the id `output` and the spans of all `inputs`, each once, but not its
     /// `meta.json`. Returns the meta without the fields that follow from the inputs. If a block of
     /// Tempo is divided, its parts have their metas, and `output` only lists them. Dropping the
-    /// future stops the work. Errors: those of the store, `Data`, `Exhausted`.
+    /// future stops the work. Errors: those of the store, `Data`.
     pub async fn merge_into(
         &self,
         tenant: &TenantId,
@@ -198,10 +172,12 @@ impl BlockMerger {
             }
         }
         let (mut builder, mut bytes) = (SpanBuilder::default(), 0);
-        for block in self.open(inputs).await? {
+        for input in inputs {
+            let block = OpenBlock::open(self.store.clone(), input.clone()).await;
+            let block = block.inspect_err(|error| self.report(input, error))?;
             bytes += span_bytes(&block);
             let appended = append(&mut builder, &block).await;
-            appended.inspect_err(|error| self.report(block.meta(), error))?;
+            appended.inspect_err(|error| self.report(input, error))?;
         }
         write_spans(&*self.store, tenant, output, builder, Some(bytes), self.block_version()).await
     }
@@ -279,15 +255,12 @@ pub(super) async fn discard(store: &dyn ObjectStore, tenant: &TenantId, block: B
     }
 }
 
-/// Returns the size of a block's resources and scopes.
-fn shared_bytes(block: &OpenBlock) -> u64 {
-    unpacked_table_bytes(&block.index().resources) + unpacked_table_bytes(&block.index().scopes)
-}
-
 /// Returns the unpacked size of a block's spans, according to its meta or else to its footer.
 pub(super) fn span_bytes(block: &OpenBlock) -> u64 {
     if let Some(bytes) = block.meta().unpacked_bytes {
-        return bytes.saturating_sub(shared_bytes(block));
+        let index = block.index();
+        let shared = unpacked_table_bytes(&index.resources) + unpacked_table_bytes(&index.scopes);
+        return bytes.saturating_sub(shared);
     }
     let (columns, events) = (block.schema().columns(), block.schema().event_columns());
     let groups = 0..block.index().row_groups.len();
@@ -392,19 +365,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn little_memory_makes_small_parts_and_refuses_large_merges() {
+    async fn little_memory_makes_small_parts() {
         let (store, input) = stored().await;
         let merger = BlockMerger::new(store.clone()).within(4 << 20);
         let divided = merger.merge(&input.tenant, std::slice::from_ref(&input)).await.unwrap();
         assert!(divided.parts.len() > 2 && divided.total_spans == 26_751, "{divided:?}");
-        let mut parts = Vec::new();
         for id in divided.parts {
             let part = read_meta(&*store, &input.tenant, id).await.unwrap();
             assert!(part.unpacked_bytes.is_some());
-            // Without the size in the meta, the merger reads it from the footer.
-            parts.push(Arc::new(BlockMeta { unpacked_bytes: None, ..part }));
         }
-        let error = merger.merge(&input.tenant, &parts).await.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
     }
 }
