@@ -7,20 +7,15 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use object_store::ObjectStore;
-use skein_base::{
-    clock::{Clock, Stopwatch, nanos},
-    error::Result,
-    tenant::TenantId,
-};
+use skein_base::{clock::nanos, error::Result, tenant::TenantId};
 use skein_catalog::{
-    BlockMeta, Blocklist, Catalog, TenantBlocks,
+    BlockMeta, Blocklist, TenantBlocks,
     meta::{delete_block, delete_unfinished, mark_compacted},
 };
 use skein_spans::BlockId;
 
-use super::{CompactionMetrics, CompactionSettings};
+use super::CompactionSettings;
 
 /// A folder without a meta counts as abandoned if its newest object is older than this. Writing a
 /// block never takes as long.
@@ -126,14 +121,6 @@ pub struct RetentionReport {
     pub failed: usize,
 }
 
-impl RetentionReport {
-    pub(super) fn add(&mut self, other: Self) {
-        self.marked += other.marked;
-        self.deleted += other.deleted;
-        self.failed += other.failed;
-    }
-}
-
 /// A change to one block.
 pub(super) enum Step {
     /// Mark a block because of its age, or because of `max_bytes`.
@@ -146,93 +133,33 @@ pub(super) enum Step {
     DeleteUnfinished(BlockId),
 }
 
-enum Done {
-    Expired(BlockId),
-    Marked(BlockId),
-    Deleted(BlockId),
-    Nothing,
-}
-
-async fn take_step(store: &dyn ObjectStore, tenant: &TenantId, step: Step) -> Result<Done> {
-    match step {
-        Step::Mark(block) => {
-            mark_compacted(store, &block).await?;
-            tracing::info!(%tenant, block = %block.id, "a block has expired");
-            Ok(Done::Expired(block.id))
-        }
-        Step::MarkReplaced(block) => {
-            mark_compacted(store, &block).await?;
-            Ok(Done::Marked(block.id))
-        }
-        Step::Delete(block) => {
-            let is_deleted = delete_block(store, tenant, block).await?;
-            Ok(if is_deleted { Done::Deleted(block) } else { Done::Nothing })
-        }
-        Step::DeleteUnfinished(block) => {
-            if !delete_unfinished(store, tenant, block).await? {
-                return Ok(Done::Nothing);
+impl Step {
+    /// Returns the block if it was marked or deleted. Cost: two requests to mark a block; one listing and
+    /// one request per object to delete one. Errors: those of the store.
+    pub(super) async fn take(
+        &self,
+        store: &dyn ObjectStore,
+        tenant: &TenantId,
+    ) -> Result<Option<BlockId>> {
+        match *self {
+            Self::Mark(ref block) => {
+                mark_compacted(store, block).await?;
+                tracing::info!(%tenant, block = %block.id, "a block has expired");
+                Ok(Some(block.id))
             }
-            tracing::info!(%tenant, %block, "deleted an abandoned block");
-            Ok(Done::Deleted(block))
+            Self::MarkReplaced(ref block) => {
+                mark_compacted(store, block).await.map(|()| Some(block.id))
+            }
+            Self::Delete(block) => Ok(delete_block(store, tenant, block).await?.then_some(block)),
+            Self::DeleteUnfinished(block) => {
+                if !delete_unfinished(store, tenant, block).await? {
+                    return Ok(None);
+                }
+                tracing::info!(%tenant, %block, "deleted an abandoned block");
+                Ok(Some(block))
+            }
         }
     }
-}
-
-/// Takes these steps, some of them at the same time, for at most `max_time_per_tenant`. Gives up if
-/// the first `retention_concurrency` steps all fail. Returns the first error beside the report.
-/// Cost: two requests per marked block; one listing and one request per object for each deleted
-/// block.
-pub(super) async fn take_steps(
-    store: &dyn ObjectStore,
-    catalog: &Catalog,
-    tenant: &TenantId,
-    clock: &dyn Clock,
-    steps: Vec<Step>,
-    settings: &CompactionSettings,
-    metrics: &CompactionMetrics,
-) -> (RetentionReport, Result<()>) {
-    let (mut report, mut first_error) = (RetentionReport::default(), Ok(()));
-    if steps.is_empty() {
-        return (report, first_error);
-    }
-
-    let watch = Stopwatch::start();
-    let at_once = settings.retention_concurrency.max(1);
-    let (mut steps, mut running) = (steps.into_iter(), FuturesUnordered::new());
-    let start = |step| take_step(store, tenant, step).boxed();
-    running.extend(steps.by_ref().take(at_once).map(start));
-    let (mut ended, mut marked, mut deleted) = (0, Vec::new(), Vec::new());
-    while let Some(result) = running.next().await {
-        ended += 1;
-        match result {
-            Ok(Done::Expired(block)) => {
-                marked.push(block);
-                metrics.marked.inc();
-                report.marked += 1;
-            }
-            Ok(Done::Marked(block)) => marked.push(block),
-            Ok(Done::Deleted(block)) => {
-                deleted.push(block);
-                metrics.deleted.inc();
-                report.deleted += 1;
-            }
-            Ok(Done::Nothing) => {}
-            Err(error) => {
-                metrics.retention_errors.inc();
-                report.failed += 1;
-                first_error = first_error.and(Err(error));
-            }
-        }
-        let is_hopeless = report.failed == ended && ended >= at_once;
-        if !is_hopeless && watch.elapsed() < settings.max_time_per_tenant {
-            running.extend(steps.next().map(start));
-        }
-    }
-    // Each change copies the view, so change it once for all blocks.
-    catalog.mark_all_compacted(tenant, &marked, clock.now_unix_nano());
-    catalog.remove_all(tenant, &deleted);
-    metrics.retention_seconds.observe(watch.seconds());
-    (report, first_error)
 }
 
 #[cfg(test)]

@@ -3,10 +3,18 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use futures::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
+};
 use object_store::ObjectStore;
 use parking_lot::Mutex;
-use skein_base::{clock::nanos, error::Result, tenant::TenantId};
+use skein_base::{
+    clock::{Stopwatch, nanos},
+    error::Result,
+    tenant::TenantId,
+};
 use skein_catalog::{TenantBlocks, markers::Markers, restore_hold, segment::IndexSegments};
 use skein_spans::BlockId;
 
@@ -14,7 +22,7 @@ use super::{SchedulerParts, Shared};
 use crate::{
     CompactionSettings,
     holds::{Destruction, Holds},
-    retention::{self, Step},
+    retention::Step,
 };
 
 /// One pass of a tenant.
@@ -149,14 +157,50 @@ impl<'a> Pass<'a> {
         Ok(is_waiting)
     }
 
+    /// Takes these steps, some of them at the same time, for at most `max_time_per_tenant`. Gives up if
+    /// the first `retention_concurrency` steps all fail. Errors: the first one.
     pub(super) async fn take_retention_steps(&self, steps: Vec<Step>) -> Result<()> {
-        let (catalog, metrics) = (&self.parts.catalog, &self.parts.metrics);
-        let (clock, settings) = (&*self.parts.clock, &self.settings);
-        let (report, result) =
-            retention::take_steps(self.store, catalog, self.id, clock, steps, settings, metrics)
-                .await;
-        self.shared.report.lock().retention.add(report);
-        result
+        if steps.is_empty() {
+            return Ok(());
+        }
+        let (watch, at_once) = (Stopwatch::start(), self.settings.retention_concurrency.max(1));
+        let (mut steps, mut running) = (steps.into_iter(), FuturesUnordered::new());
+        let start =
+            |step: Step| async move { (step.take(self.store, self.id).await, step) }.boxed();
+        running.extend(steps.by_ref().take(at_once).map(start));
+        let (mut ended, mut failed, mut first_error) = (0, 0, Ok(()));
+        let (mut marked, mut deleted, metrics) = (Vec::new(), Vec::new(), &self.parts.metrics);
+        while let Some((result, step)) = running.next().await {
+            ended += 1;
+            match (result, step) {
+                (Ok(None), _) => {}
+                (Ok(Some(block)), Step::Mark(_)) => {
+                    marked.push(block);
+                    metrics.marked.inc();
+                    self.shared.report.lock().retention.marked += 1;
+                }
+                (Ok(Some(block)), Step::MarkReplaced(_)) => marked.push(block),
+                (Ok(Some(block)), Step::Delete(_) | Step::DeleteUnfinished(_)) => {
+                    deleted.push(block);
+                    metrics.deleted.inc();
+                    self.shared.report.lock().retention.deleted += 1;
+                }
+                (Err(error), _) => {
+                    (failed, first_error) = (failed + 1, first_error.and(Err(error)));
+                    metrics.retention_errors.inc();
+                    self.shared.report.lock().retention.failed += 1;
+                }
+            }
+            let is_hopeless = failed == ended && ended >= at_once;
+            if !is_hopeless && watch.elapsed() < self.settings.max_time_per_tenant {
+                running.extend(steps.next().map(start));
+            }
+        }
+        // Each change copies the view, so change it once for all blocks.
+        self.parts.catalog.mark_all_compacted(self.id, &marked, self.now());
+        self.parts.catalog.remove_all(self.id, &deleted);
+        metrics.retention_seconds.observe(watch.seconds());
+        first_error
     }
 
     /// Sends these requests, `retention_concurrency` at a time. Errors: the first one.
