@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, panic::resume_unwind, pin::pin, sync::Arc, time
 
 use parking_lot::Mutex;
 use skein_base::clock::Stopwatch;
-use skein_catalog::segment::IndexSegments;
 use skein_spans::BlockId;
 use tokio::{
     sync::{Semaphore, watch},
@@ -33,7 +32,6 @@ pub struct Worker {
     name: String,
     queue: Arc<dyn JobQueue>,
     runner: JobRunner,
-    segments: Arc<IndexSegments>,
     metrics: WorkerMetrics,
     memory_bytes: u64,
     running: Mutex<BTreeSet<BlockId>>,
@@ -41,17 +39,15 @@ pub struct Worker {
 
 impl Worker {
     /// Makes a worker that does not run yet. Its name must be unique among the living workers. If
-    /// it has the same name after a restart, its unfinished jobs are given up at once. `segments` is
-    /// the reader that `runner` uses.
+    /// it has the same name after a restart, its unfinished jobs are given up at once.
     pub fn new(
         name: impl Into<String>,
         queue: Arc<dyn JobQueue>,
         runner: JobRunner,
-        segments: Arc<IndexSegments>,
         metrics: WorkerMetrics,
     ) -> Self {
         let (name, running) = (name.into(), Mutex::default());
-        Self { name, queue, runner, segments, metrics, memory_bytes: u64::MAX, running }
+        Self { name, queue, runner, metrics, memory_bytes: u64::MAX, running }
     }
 
     /// Limits the memory of all jobs together. `runner` must have the same limit for a single job.
@@ -139,7 +135,7 @@ impl Worker {
     async fn work(&self, job: &Job) {
         tokio::select! {
             biased;
-            progress = run_job(&self.runner, &self.segments, job) => self.report(job, progress).await,
+            progress = run_job(&self.runner, job) => self.report(job, progress).await,
             () = self.report_until_given_up(job) => {
                 tracing::info!(tenant = %job.tenant, job = %job.id, "the scheduler abandoned a job");
             }
@@ -176,12 +172,12 @@ impl Worker {
 }
 
 /// Runs a job, and returns the news about its end. The scheduler logs a failure.
-pub(crate) async fn run_job(runner: &JobRunner, segments: &IndexSegments, job: &Job) -> Progress {
+pub(crate) async fn run_job(runner: &JobRunner, job: &Job) -> Progress {
     match runner.run(job).await {
         Ok(()) => Progress::Succeeded,
         Err(error) => Progress::Failed {
             reason: error.to_string(),
-            corrupt_segments: segments.corrupt(&job.tenant),
+            corrupt_segments: runner.segments().corrupt(&job.tenant),
         },
     }
 }

@@ -63,10 +63,8 @@ impl Compactor {
         metrics: WorkerMetrics,
     ) -> Result<()> {
         let threads = crate::runtime::compaction()?;
-        let segments = parts.catalog.segments(&parts.store);
         let runner = parts.runner().releasing_with(skein_base::allocator::release);
-        let worker =
-            Worker::new(name, queue, runner, segments, metrics).within(parts.settings.memory_bytes);
+        let worker = Worker::new(name, queue, runner, metrics).within(parts.settings.memory_bytes);
         self.tasks.push(Task::spawn_watching("merging", &threads, |stop| async {
             worker.run(stop).await;
             Ok(())

@@ -244,11 +244,11 @@ pub fn compactor(parts: SchedulerParts, own: &Settings, stop: watch::Receiver<bo
         tables: TableLimits::ALWAYS,
         ..JobLimits::of(&settings)
     };
-    let (segments, scheduler) = (catalog.segments(&store), Scheduler::with_rule(parts, own.rule));
+    let scheduler = Scheduler::with_rule(parts, own.rule);
     let runner = JobRunner::new(store, catalog, clock, limits, metrics);
     let metrics = WorkerMetrics::new(&Registry::new()).unwrap();
     tokio::spawn(scheduler.clone().run(stop.clone()));
-    tokio::spawn(Worker::new("own", scheduler.queue(), runner, segments, metrics).run(stop));
+    tokio::spawn(Worker::new("own", scheduler.queue(), runner, metrics).run(stop));
     scheduler
 }
 

@@ -31,7 +31,7 @@ mod suspects;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use object_store::ObjectStore;
@@ -286,12 +286,6 @@ pub struct JobRunner {
     release_memory: fn(),
 }
 
-impl fmt::Debug for JobRunner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JobRunner").field("limits", &self.limits).finish_non_exhaustive()
-    }
-}
-
 impl JobRunner {
     /// Makes a runner for the blocks in `store`. It records corrupt blocks in `catalog`, and reads
     /// segments through its cache.
@@ -361,7 +355,7 @@ impl JobRunner {
         Arc::new(BlockReads::new(self.store.clone(), self.catalog.clone(), room_bytes))
     }
 
-    fn segments(&self) -> Arc<IndexSegments> {
+    pub(crate) fn segments(&self) -> Arc<IndexSegments> {
         self.catalog.segments(&self.store)
     }
 

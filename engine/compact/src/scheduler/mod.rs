@@ -525,7 +525,6 @@ impl Shared {
 
     /// Runs passes, broadcasts and jobs, until none is due. Returns the first error of a pass.
     async fn work_inline(&self, runner: &JobRunner, only: Option<&TenantId>) -> Result<()> {
-        let segments = self.parts.catalog.segments(&self.parts.store);
         let mut result = Ok(());
         loop {
             let next = self.tenants.lock().next_pass();
@@ -539,7 +538,7 @@ impl Shared {
             let Some(job) = self.board.lock().hand_out("inline", only, self.now()) else {
                 return result;
             };
-            let progress = run_job(runner, &segments, &job).boxed().await;
+            let progress = run_job(runner, &job).boxed().await;
             self.receive(job.id, progress);
         }
     }

@@ -768,7 +768,7 @@ async fn a_trigger_is_answered_at_once_and_the_loops_stop() {
     let Process { parts, scheduler, runner } = world.start();
     let SchedulerParts { store, catalog, poller, .. } = parts;
     let metrics = WorkerMetrics::new(&Registry::new()).unwrap();
-    let worker = Worker::new("w", scheduler.queue(), runner, catalog.segments(&store), metrics);
+    let worker = Worker::new("w", scheduler.queue(), runner, metrics);
     let (stop, stopped) = watch::channel(false);
     let running = scheduler.clone().run(stopped.clone());
     let tasks = [tokio::spawn(running), tokio::spawn(worker.run(stopped))];

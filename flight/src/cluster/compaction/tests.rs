@@ -183,7 +183,7 @@ async fn a_worker_of_another_process_indexes_blocks() {
     let (runner, scheduler) = (parts.runner(), Scheduler::new(parts));
     let client = Arc::new(client_of(&[&serve_queue(scheduler.queue()).await]));
     let metrics = WorkerMetrics::new(&registry).unwrap();
-    let worker = Worker::new("worker-0", client, runner, catalog.segments(&store), metrics);
+    let worker = Worker::new("worker-0", client, runner, metrics);
     let (stop, stopped) = watch::channel(false);
     let tasks = [tokio::spawn(scheduler.run(stopped.clone())), tokio::spawn(worker.run(stopped))];
 

@@ -134,9 +134,8 @@ async fn index_all(tenants: usize, memory_bytes: u64) -> (Seen, Duration) {
     let parts = world.parts_on(Arc::new(SlowStore::new(world.object_store(), delay)));
     let Process { parts, scheduler, runner } = Process::new(parts);
     let queue = Arc::new(Watched { queue: scheduler.queue(), seen: Mutex::default() });
-    let (segments, metrics) =
-        (parts.catalog.segments(&parts.store), WorkerMetrics::new(&Registry::new()).unwrap());
-    let worker = Worker::new("w", queue.clone(), runner, segments, metrics).within(memory_bytes);
+    let metrics = WorkerMetrics::new(&Registry::new()).unwrap();
+    let worker = Worker::new("w", queue.clone(), runner, metrics).within(memory_bytes);
     let (stop, stopped) = watch::channel(false);
     let began = tokio::time::Instant::now();
     let tasks = [tokio::spawn(scheduler.run(stopped.clone())), tokio::spawn(worker.run(stopped))];
