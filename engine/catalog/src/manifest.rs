@@ -35,6 +35,11 @@ pub const CATALOG_FOLDER: &str = "@catalog";
 /// neither downsampling nor deletions.
 pub const VERSION: u32 = 2;
 
+/// Returns `@catalog/<kind>`.
+pub fn catalog_prefix(kind: &str) -> Path {
+    Path::from(CATALOG_FOLDER).join(kind)
+}
+
 /// Returns `@catalog/<kind>/<tenant>`. Neither name is escaped.
 pub fn catalog_path(kind: &str, tenant: &TenantId) -> Path {
     Path::parse(format!("{CATALOG_FOLDER}/{kind}/{tenant}"))

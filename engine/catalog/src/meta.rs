@@ -463,7 +463,7 @@ pub async fn read_compacted_meta(
 
 /// Reads the meta of a block that may have been marked as compacted. Returns None if it has no meta.
 /// Cost: one or two requests. Errors: `Data`, `Unavailable`.
-pub(super) async fn read_any_meta(
+pub async fn read_any_meta(
     store: &dyn ObjectStore,
     tenant: &TenantId,
     block: BlockId,

@@ -1,9 +1,14 @@
 //! Reads, writes and lists small JSON objects with a checksum.
 
+use std::collections::BTreeMap;
+
 use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, path::Path};
 use serde::{Serialize, de::DeserializeOwned};
-use skein_base::error::{Error, Result};
+use skein_base::{
+    error::{Error, Result},
+    tenant::TenantId,
+};
 use skein_spans::BlockId;
 use skein_store::{checksum, corruption, swap};
 
@@ -38,6 +43,17 @@ pub async fn list_ids(store: &dyn ObjectStore, prefix: &Path) -> Result<Vec<Bloc
     let mut ids: Vec<BlockId> = names.filter_map(|name| BlockId::parse(name).ok()).collect();
     ids.sort_unstable();
     Ok(ids)
+}
+
+/// Returns the objects directly below `prefix` that are named after a tenant. Errors: those of the store.
+pub async fn list_by_tenant(
+    store: &dyn ObjectStore,
+    prefix: &Path,
+) -> Result<BTreeMap<TenantId, ObjectMeta>> {
+    let listed = store.list_with_delimiter(Some(prefix)).await;
+    let listed = listed.map_err(|e| Error::from(e).context(format!("listing {prefix}")))?;
+    let with_tenant = |it: ObjectMeta| Some((TenantId::parse(it.location.filename()?).ok()?, it));
+    Ok(listed.objects.into_iter().filter_map(with_tenant).collect())
 }
 
 /// Turns the result of reading a corrupt or unreadable object into None. An outage stays an error.

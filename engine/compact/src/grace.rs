@@ -23,7 +23,7 @@ use skein_catalog::{
     Catalog,
     checkpoint::Checkpoint,
     conditional::{self, TRIES_MAX, changes_too_often},
-    manifest::{CATALOG_FOLDER, catalog_path},
+    manifest::{catalog_path, catalog_prefix},
     records,
 };
 use skein_store::{
@@ -189,10 +189,9 @@ pub(crate) async fn read_checkpoint(
 /// Deletes the checkpoints of grace periods that have ended, for the tenants that `catalog` serves. An
 /// old copy of the store brings them back. Errors: those of the store; `Data` for a corrupt record.
 pub(crate) async fn delete_orphans(store: &dyn ObjectStore, catalog: &Catalog) -> Result<()> {
-    let folder = Path::from(CATALOG_FOLDER).join("checkpoints");
-    for object in store.list_with_delimiter(Some(&folder)).await?.objects {
-        let tenant = object.location.filename().and_then(|name| TenantId::parse(name).ok());
-        let Some(tenant) = tenant.filter(|tenant| catalog.serves(tenant)) else { continue };
+    let mut checkpoints = records::list_by_tenant(store, &catalog_prefix("checkpoints")).await?;
+    checkpoints.retain(|tenant, _| catalog.serves(tenant));
+    for (tenant, object) in checkpoints {
         let record = records::read::<Record>(store, &record_path(&tenant)).await?;
         if record.is_none_or(|record| !record.has_grace_period()) {
             records::delete(store, &object.location).await?;

@@ -416,10 +416,8 @@ async fn hashes(context: &Context, id: BlockId) -> Result<Listed> {
     for store in [Some(&context.store), context.backup.as_ref()] {
         let Some(store) = store else { continue };
         let read = tombstones::read(&**store, &context.tenant, id).await;
-        match diagnosed(&**store, &path, read).await {
-            Ok(Some(hashes)) => return Ok(Listed::Hashes(hashes)),
-            Err(error) if !error.is_damage() => return Err(error),
-            _ => {}
+        if let Some(hashes) = records::unless_damaged(&**store, &path, read).await? {
+            return Ok(Listed::Hashes(hashes));
         }
     }
     Ok(Listed::Unknown)

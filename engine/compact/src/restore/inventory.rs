@@ -16,7 +16,7 @@ use skein_catalog::{
     BlockMeta, Blocklist, CompactedBlock,
     manifest::Manifest,
     meta::{
-        COMPACTED_META_NAME, DATA_NAME, META_NAME, never_changes, object_path, read_verified,
+        COMPACTED_META_NAME, DATA_NAME, META_NAME, never_changes, read_compacted_meta, read_meta,
         tenant_path,
     },
     ranges::Ranges,
@@ -265,17 +265,6 @@ async fn list(store: &dyn ObjectStore, tenant: &TenantId) -> Result<BTreeMap<Blo
     Ok(directories)
 }
 
-/// Reads the meta `name` of a block. Errors: `NotFound`, `Data`, `Unreadable`, and those of the store.
-pub(super) async fn read_named(
-    store: &dyn ObjectStore,
-    tenant: &TenantId,
-    id: BlockId,
-    name: &str,
-) -> Result<BlockMeta> {
-    let meta = read_verified(store, tenant, id, name).await.map(|(meta, _)| meta);
-    diagnosed(store, &object_path(tenant, id, name), meta).await
-}
-
 /// Reads whichever meta is sound. The block may have been marked since the listing.
 async fn read_any_meta(
     store: &dyn ObjectStore,
@@ -284,15 +273,13 @@ async fn read_any_meta(
     directory: Directory,
 ) -> Result<BlockMeta> {
     if !directory.has_meta {
-        return read_named(store, tenant, id, COMPACTED_META_NAME).await;
+        return read_compacted_meta(store, tenant, id).await;
     }
-    match read_named(store, tenant, id, META_NAME).await {
-        Err(error) if error.is_damage() => {
-            match read_named(store, tenant, id, COMPACTED_META_NAME).await {
-                Err(other) if other.is_damage() => Err(error),
-                marked => marked,
-            }
-        }
+    match read_meta(store, tenant, id).await {
+        Err(error) if error.is_damage() => match read_compacted_meta(store, tenant, id).await {
+            Err(other) if other.is_damage() => Err(error),
+            marked => marked,
+        },
         meta => meta,
     }
 }

@@ -53,7 +53,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{FutureExt, TryStreamExt, future::BoxFuture};
+use futures::{FutureExt, future::BoxFuture};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use skein_base::{
     clock::Clock,
@@ -61,7 +61,8 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{
-    BlockMeta, checkpoint::Checkpoint, manifest::CATALOG_FOLDER, meta::DATA_NAME, ranges::Ranges,
+    BlockMeta, checkpoint::Checkpoint, manifest::catalog_prefix, meta::DATA_NAME, ranges::Ranges,
+    records,
 };
 use skein_spans::BlockId;
 use skein_store::corruption;
@@ -318,11 +319,7 @@ pub async fn tenants_in(store: &dyn ObjectStore) -> Result<BTreeSet<TenantId>> {
         }
     }
     for kind in ["roots", "checkpoints"] {
-        let prefix = Path::parse(format!("{CATALOG_FOLDER}/{kind}"))
-            .map_err(|e| Error::internal("naming a directory of the catalog").with_source(e))?;
-        let objects: Vec<_> = store.list(Some(&prefix)).try_collect().await.map_err(failed)?;
-        tenants
-            .extend(objects.iter().filter_map(|it| TenantId::parse(it.location.filename()?).ok()));
+        tenants.extend(records::list_by_tenant(store, &catalog_prefix(kind)).await?.into_keys());
     }
     Ok(tenants)
 }

@@ -10,7 +10,7 @@ use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
     BlockMeta,
     kept::{self, KeptId},
-    meta::META_NAME,
+    meta::read_meta,
     ranges::Ranges,
 };
 use skein_spans::BlockId;
@@ -18,7 +18,7 @@ use skein_spans::BlockId;
 use super::{
     BLOCKS_AT_ONCE, Context, Side, State, diagnosed,
     erasures::Erasures,
-    inventory::{Block, Index, Inventory, read_named},
+    inventory::{Block, Index, Inventory},
     resumption::Resumption,
     seconds_of,
     verdicts::Verdicts,
@@ -332,9 +332,7 @@ async fn check_target(
         if is_published(block.serial) && is_asked(context, id) && context.is_in_window(&block.meta)
         {
             reads.push(
-                read_named(&*context.store, &context.tenant, id, META_NAME)
-                    .map(move |it| (id, it))
-                    .boxed(),
+                read_meta(&*context.store, &context.tenant, id).map(move |it| (id, it)).boxed(),
             );
         }
     }

@@ -51,13 +51,9 @@ async fn check_tombstones(
         return Ok(None);
     }
     let path = tombstones::path(&context.tenant, id);
-    match diagnosed(backup, &path, swap::read(backup, &path).await).await {
-        Ok(Some(saved)) if checksum::verify(&path, &saved.bytes).is_ok() => {
-            Ok(Some((path, saved.bytes.into())))
-        }
-        Err(error) if !error.is_damage() => Err(error),
-        _ => Ok(None),
-    }
+    let saved = records::unless_damaged(backup, &path, swap::read(backup, &path).await).await?;
+    let sound = saved.filter(|saved| checksum::verify(&path, &saved.bytes).is_ok());
+    Ok(sound.map(|saved| (path, saved.bytes.into())))
 }
 
 async fn check(

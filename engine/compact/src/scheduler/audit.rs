@@ -381,10 +381,9 @@ pub(super) async fn watch_kept_lists(parts: &SchedulerParts) {
 
 /// Records and returns the tenants that have a list of kept traces. Cost: one listing.
 pub(super) async fn record_kept_lists(parts: &SchedulerParts) -> Option<HashSet<TenantId>> {
-    let listed = parts.store.list_with_delimiter(Some(&Path::from(KEPT_FOLDER))).await.ok()?;
+    let listed = records::list_by_tenant(&*parts.store, &Path::from(KEPT_FOLDER)).await.ok()?;
     let record = move |witness: Witness| {
-        let names = listed.objects.iter().filter_map(|it| it.location.filename());
-        let tenants: HashSet<TenantId> = names.filter_map(|it| TenantId::parse(it).ok()).collect();
+        let tenants: HashSet<TenantId> = listed.into_keys().collect();
         tenants.iter().for_each(|tenant| witness.write(tenant, KEPT, &true));
         tenants
     };

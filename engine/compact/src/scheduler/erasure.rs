@@ -31,7 +31,7 @@ use skein_catalog::{
     kept,
     log_records::{self, Dropped},
     lookback::holders_of_hashes,
-    meta::{read_compacted_meta, read_meta},
+    meta::read_any_meta,
     ranges::Ranges,
     segment::trace_hash,
     tombstones::{self, Tombstones},
@@ -598,18 +598,11 @@ async fn corrupt_metas(pass: &Pass<'_>) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let unreadable = pass.parts.catalog.unreadable().into_iter();
     for (_, id, _) in unreadable.filter(|(tenant, ..)| tenant == pass.id) {
-        let read = match read_meta(pass.store, pass.id, id).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                read_compacted_meta(pass.store, pass.id, id).await
-            }
-            read => read,
-        };
-        match read {
+        match read_any_meta(pass.store, pass.id, id).await {
             Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::Unreadable) => {
                 found.push(format!("block {id} cannot be read: {error}"));
             }
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
+            read => drop(read?),
         }
     }
     Ok(found)

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use object_store::{ObjectMeta, ObjectStore, path::Path};
+use object_store::ObjectMeta;
 use skein_base::{
     clock::{format_rfc3339, nanos},
     error::{ErrorKind, Result},
@@ -16,7 +16,6 @@ use skein_catalog::{
     TenantBlocks,
     checkpoint::Checkpoint,
     conditional::{TRIES_MAX, changes_too_often},
-    manifest::CATALOG_FOLDER,
     meta::is_disk_full,
     records,
 };
@@ -44,14 +43,6 @@ pub(super) struct RecordListing {
 }
 
 impl RecordListing {
-    pub(super) async fn list(store: &dyn ObjectStore) -> Result<BTreeMap<TenantId, ObjectMeta>> {
-        let listed =
-            store.list_with_delimiter(Some(&Path::from(CATALOG_FOLDER).join("retention"))).await?;
-        let with_tenant =
-            |it: ObjectMeta| Some((TenantId::parse(it.location.filename()?).ok()?, it));
-        Ok(listed.objects.into_iter().filter_map(with_tenant).collect())
-    }
-
     pub(super) fn update(&mut self, listed: BTreeMap<TenantId, ObjectMeta>) {
         if let Some(before) = &self.objects {
             let changed = listed.iter().filter(|(id, object)| before.get(*id) != Some(*object));

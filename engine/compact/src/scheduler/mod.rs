@@ -104,9 +104,10 @@ use skein_catalog::{
     Catalog,
     cancellation::forget_orphans,
     deletions::list_open,
-    manifest::CATALOG_FOLDER,
+    manifest::catalog_prefix,
     markers::{Markers, list_all_markers, list_markers},
     poll::Poller,
+    records::list_by_tenant,
     witness::Witness,
 };
 use skein_spans::BlockId;
@@ -638,12 +639,8 @@ impl Shared {
 
     /// Finds the tenants of which a crash has left only an empty manifest. Their next pass deletes it.
     async fn add_tenants_with_manifests(&self) -> Result<()> {
-        let folder = Path::parse(format!("{CATALOG_FOLDER}/roots"))
-            .map_err(|e| Error::internal("building the manifest prefix").with_source(e))?;
-        let listed = self.parts.store.list_with_delimiter(Some(&folder)).await?;
-        let names = listed.objects.iter().filter_map(|object| object.location.filename());
-        let ids = names.filter_map(|name| TenantId::parse(name).ok());
-        for id in ids.filter(|id| self.parts.catalog.serves(id)) {
+        let listed = list_by_tenant(&*self.parts.store, &catalog_prefix("roots")).await?;
+        for id in listed.into_keys().filter(|id| self.parts.catalog.serves(id)) {
             self.tenants.lock().slots.entry(id).or_default();
         }
         Ok(())
@@ -660,7 +657,8 @@ impl Shared {
             return;
         }
         self.retention_records.lock().listed_unix_nano = Some(now);
-        let Ok(listed) = RecordListing::list(&*self.parts.store).await else { return };
+        let prefix = catalog_prefix("retention");
+        let Ok(listed) = list_by_tenant(&*self.parts.store, &prefix).await else { return };
         // A tenant that has lost all its blocks and segments must get a pass that reports this.
         for id in listed.keys().filter(|id| before.is_none() && self.parts.catalog.serves(id)) {
             self.tenants.lock().slots.entry(id.clone()).or_default();
@@ -680,8 +678,7 @@ impl Shared {
             let witnessed = audit::with_witness(&self.parts, |witness| witness.tenants()).await;
             found.extend(witnessed.unwrap_or_default());
             // If somebody has removed a tenant's folder, its manifest and segments are still to be deleted.
-            let folder = Path::parse(format!("{CATALOG_FOLDER}/periods"))
-                .map_err(|e| Error::internal("building the index segment prefix").with_source(e))?;
+            let folder = catalog_prefix("periods");
             let listed = self.parts.store.list_with_delimiter(Some(&folder)).await?;
             let names = listed.common_prefixes.iter().filter_map(Path::filename);
             found.extend(names.filter_map(|name| TenantId::parse(name).ok()));

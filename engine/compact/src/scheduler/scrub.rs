@@ -8,16 +8,15 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use object_store::{ObjectStoreExt, path::Path};
+use object_store::path::Path;
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::nanos,
-    error::{Error, ErrorKind, Result},
+    error::{ErrorKind, Result},
     tenant::TenantId,
 };
-use skein_catalog::{manifest::CATALOG_FOLDER, tenants::is_forbidden};
-use skein_store::{checksum, swap};
+use skein_catalog::{manifest::catalog_prefix, records, tenants::is_forbidden};
 
 use super::Shared;
 use crate::verify::{Depth, Finding, Item, Meter, ObjectKind, Problem, Verifier};
@@ -84,7 +83,7 @@ fn needs_repair(finding: &Finding) -> bool {
 }
 
 fn progress_path() -> Path {
-    Path::from(CATALOG_FOLDER).join("scrub")
+    catalog_prefix("scrub")
 }
 
 impl Shared {
@@ -126,10 +125,8 @@ impl Shared {
     async fn stored_progress(&self) -> Progress {
         let path = progress_path();
         let progress: Progress = loop {
-            match swap::read(&*self.parts.store, &path).await {
-                Ok(Some(found)) => {
-                    break checksum::from_json(&path, &found.bytes).unwrap_or_default();
-                }
+            match records::read(&*self.parts.store, &path).await {
+                Ok(Some(progress)) => break progress,
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
                     tokio::time::sleep(RETRY_WAIT).await
                 }
@@ -270,9 +267,8 @@ impl Scrubber<'_> {
 
     async fn save(&mut self) {
         self.saved_unix_nano = self.shared.now();
-        let (store, bytes) = (&self.shared.parts.store, checksum::to_json(&self.progress));
-        let saving = async { Ok::<_, Error>(store.put(&progress_path(), bytes?.into()).await?) };
-        if let Err(error) = saving.await {
+        let store = &*self.shared.parts.store;
+        if let Err(error) = records::write(store, &progress_path(), &self.progress).await {
             // A process that may only read scrubs too, and begins anew after a restart.
             tracing::debug!(%error, "the scrubber failed to save its position");
         }
