@@ -6,7 +6,7 @@
 //! deleted, and `meta.compacted.json` last. So after a crash between any two steps, the folder
 //! still shows its state.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
@@ -25,6 +25,7 @@ use skein_store::{
 pub use super::removal::{delete_block, delete_unfinished, is_disk_full, mark_compacted};
 use super::{
     manifest::CATALOG_FOLDER,
+    ranges::Ranges,
     tempo::{self, TempoFormat, TempoMetaJson, TempoVersion},
 };
 
@@ -279,6 +280,11 @@ impl BlockMeta {
     /// Returns the age at which the block was last downsampled, or 0.
     pub fn stage_nanos(&self) -> u64 {
         self.downsampled.map_or(0, |downsampled| downsampled.stage_nanos)
+    }
+
+    /// Returns the Unix seconds that the spans of the block touch.
+    pub fn seconds(&self) -> Range<u64> {
+        Ranges::seconds(self.min_start_unix_nano, self.max_end_unix_nano)
     }
 
     /// Returns the path of one of the block's objects.

@@ -17,7 +17,6 @@ use skein_catalog::{
     lookback::holders_of_hashes,
     meta::{DATA_NAME, exists},
     poll::Poller,
-    ranges::Ranges,
     segment::trace_hash,
 };
 use skein_source::indexed::blocks_by_serial;
@@ -152,7 +151,7 @@ async fn holders(
 ) -> Result<Vec<Arc<BlockMeta>>> {
     let (traces, mut reads) = (&traces_of(deletions.to_vec()), Vec::new());
     for block in view.blocklist.known() {
-        let seconds = Ranges::seconds(block.min_start_unix_nano, block.max_end_unix_nano);
+        let seconds = block.seconds();
         if !block.parts.is_empty() || !deletions.iter().any(|it| it.times.overlaps(&seconds)) {
             continue;
         }

@@ -35,10 +35,7 @@ pub(crate) async fn delete_again(
         hashes.extend(request.erased());
         times = times.with(request.times.as_ref().unwrap_or(&always));
     }
-    blocks.retain(|it| {
-        it.parts.is_empty()
-            && times.overlaps(&Ranges::seconds(it.min_start_unix_nano, it.max_end_unix_nano))
-    });
+    blocks.retain(|it| it.parts.is_empty() && times.overlaps(&it.seconds()));
     let reads: Vec<_> = blocks.into_iter().map(|it| read_trace_ids(store.clone(), it)).collect();
     let (mut reads, mut found) = (stream::iter(reads).buffered(BLOCKS_AT_ONCE), BTreeSet::new());
     while let Some(ids) = reads.next().await {

@@ -29,7 +29,7 @@ use super::{
     BLOCKS_AT_ONCE, Context, Side, diagnosed,
     downloads::{self, SMALL_BLOCK_BYTES},
     inventory::Block,
-    overlap, seconds_of,
+    overlap,
 };
 use crate::uncounted::Uncounted;
 
@@ -161,7 +161,7 @@ impl<'a> Coverage<'a> {
 
     /// Adds the rows of a block that are not hidden.
     pub(super) fn add(&mut self, side: Side, block: Block, origin: Origin) {
-        let seconds = seconds_of(&block.meta);
+        let seconds = block.meta.seconds();
         if origin != Origin::Indexed {
             let own = std::iter::once(seconds.clone()).collect();
             self.unindexed_seconds = self.unindexed_seconds.with(&own).coarsened(RANGES_MAX);
@@ -175,7 +175,7 @@ impl<'a> Coverage<'a> {
 
     /// Returns true if a member may have spans of this indexed block of the backup.
     pub(super) fn may_cover_indexed(&self, meta: &BlockMeta) -> bool {
-        self.unindexed_seconds.overlaps(&seconds_of(meta))
+        self.unindexed_seconds.overlaps(&meta.seconds())
     }
 
     /// Opens a block. Errors: `Data`, and those of the store.
@@ -239,7 +239,7 @@ impl<'a> Coverage<'a> {
         block: &Block,
         is_sibling: bool,
     ) -> Result<Comparison> {
-        let (source, seconds) = (self.open(side, &block.meta).await?, seconds_of(&block.meta));
+        let (source, seconds) = (self.open(side, &block.meta).await?, block.meta.seconds());
         let rows = source.row_groups().last().map_or(0, |group| rows_of(group).end);
         let mut siblings = 0;
         let mut others: Vec<(Side, Block)> = Vec::new();

@@ -9,7 +9,7 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
-use super::{inventory::Index, seconds_of};
+use super::inventory::Index;
 
 /// Returns true if two segments have blocks that arrived at the same time.
 fn arrive_together(one: &IndexSegment, other: &IndexSegment) -> bool {
@@ -52,7 +52,7 @@ impl Index {
             Some(id) => segment.id == *id,
             None => {
                 !segment.downsampled.is_empty()
-                    && segment.times.overlaps(&seconds_of(meta))
+                    && segment.times.overlaps(&meta.seconds())
                     && (meta.downsampled.is_some()
                         || meta.created_unix_nano <= segment.last_arrival_unix_nano
                         || meta.compaction_level > 0 && self.is_unpatched(segment.id))

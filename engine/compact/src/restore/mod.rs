@@ -61,8 +61,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{
-    BlockMeta, checkpoint::Checkpoint, manifest::catalog_prefix, meta::DATA_NAME, ranges::Ranges,
-    records,
+    BlockMeta, checkpoint::Checkpoint, manifest::catalog_prefix, meta::DATA_NAME, records,
 };
 use skein_spans::BlockId;
 use skein_store::corruption;
@@ -239,7 +238,7 @@ impl Context {
     }
 
     fn is_in_window(&self, meta: &BlockMeta) -> bool {
-        self.options.seconds.as_ref().is_none_or(|seconds| overlap(seconds, &seconds_of(meta)))
+        self.options.seconds.as_ref().is_none_or(|seconds| overlap(seconds, &meta.seconds()))
     }
 }
 
@@ -322,10 +321,6 @@ pub async fn tenants_in(store: &dyn ObjectStore) -> Result<BTreeSet<TenantId>> {
         tenants.extend(records::list_by_tenant(store, &catalog_prefix(kind)).await?.into_keys());
     }
     Ok(tenants)
-}
-
-fn seconds_of(meta: &BlockMeta) -> Range<u64> {
-    Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano)
 }
 
 fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {

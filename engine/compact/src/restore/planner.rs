@@ -19,7 +19,7 @@ use super::{
     coverage::{Comparison, Coverage, Origin},
     erasures::requests_in,
     inventory::{Block, Index},
-    overlap, seconds_of,
+    overlap,
     staging::Addition,
     survey::{Candidate, Survey},
     verdicts::Verdicts,
@@ -591,8 +591,7 @@ impl<'a> Planner<'a> {
     async fn drop_if_redundant(&mut self, block: &Block) -> Result<()> {
         let (meta, side) = (&block.meta, self.survey.side_of(block.meta.id));
         let has_less = |(other, _): &(Arc<BlockMeta>, u64)| {
-            other.stage_nanos() < meta.stage_nanos()
-                && overlap(&seconds_of(other), &seconds_of(meta))
+            other.stage_nanos() < meta.stage_nanos() && overlap(&other.seconds(), &meta.seconds())
         };
         let may_be_counted =
             self.changes.is_rollback && !self.changes.index.origins_of(meta).is_empty();
@@ -641,7 +640,7 @@ impl<'a> Planner<'a> {
         for (id, reason) in &survey.broken {
             let Some(Block { meta, hidden }) = survey.target.live.get(id) else { continue };
             let is_input = |(other, _): &&(Arc<BlockMeta>, u64)| {
-                overlap(&seconds_of(other), &seconds_of(meta))
+                overlap(&other.seconds(), &meta.seconds())
                     && (meta.downsampled.is_some()
                         || other.created_unix_nano.abs_diff(meta.created_unix_nano)
                             <= MERGE_WINDOW_NANOS

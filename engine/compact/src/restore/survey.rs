@@ -20,7 +20,6 @@ use super::{
     erasures::Erasures,
     inventory::{Block, Index, Inventory},
     resumption::Resumption,
-    seconds_of,
     verdicts::Verdicts,
 };
 use crate::{grace, retention::is_expired};
@@ -240,12 +239,12 @@ impl Survey {
         let named = context.options.blocks.iter();
         let named: Ranges = named
             .filter_map(|&id| self.target.meta(id).or(source.meta(id)))
-            .map(|it| seconds_of(it))
+            .map(|it| it.seconds())
             .collect();
         let is_wanted = |Candidate { block: Block { meta, .. }, .. }: &Candidate| {
             meta.parts.is_empty()
                 && context.is_in_window(meta)
-                && (context.options.blocks.is_empty() || named.overlaps(&seconds_of(meta)))
+                && (context.options.blocks.is_empty() || named.overlaps(&meta.seconds()))
         };
         let mut candidates: Vec<Candidate> = live.chain(obsolete).filter(is_wanted).collect();
         // A copy has a higher level than its original. It is larger, and has the masks of its time.

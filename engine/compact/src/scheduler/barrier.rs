@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_base::{clock::nanos, error::Result};
-use skein_catalog::{BlockMeta, manifest::IndexSegment, ranges::Ranges, segment::if_readable};
+use skein_catalog::{BlockMeta, manifest::IndexSegment, segment::if_readable};
 use skein_spans::BlockId;
 
 use super::{
@@ -180,7 +180,7 @@ impl Barrier {
 }
 
 fn is_near(block: &BlockMeta, segment: &IndexSegment) -> bool {
-    let own = Ranges::seconds(block.min_start_unix_nano, block.max_end_unix_nano);
+    let own = block.seconds();
     let near = own.start.saturating_sub(NEAR_SECONDS)..own.end.saturating_add(NEAR_SECONDS);
     segment.times.overlaps(&near)
 }

@@ -32,7 +32,6 @@ use skein_catalog::{
     log_records::{self, Dropped},
     lookback::holders_of_hashes,
     meta::read_any_meta,
-    ranges::Ranges,
     segment::trace_hash,
     tombstones::{self, Tombstones},
 };
@@ -149,8 +148,7 @@ impl Erasure {
     }
 
     fn touches(&self, block: &BlockMeta) -> bool {
-        let seconds = Ranges::seconds(block.min_start_unix_nano, block.max_end_unix_nano);
-        self.deletion.times.overlaps(&seconds)
+        self.deletion.times.overlaps(&block.seconds())
     }
 
     fn set_obstacles(&mut self, mut obstacles: Vec<String>) {
@@ -559,10 +557,9 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
 async fn obsolete_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, u32)>> {
     let (view, mut reads) = (pass.view(), Vec::new());
     for meta in not_live(&view.blocklist) {
-        let seconds = Ranges::seconds(meta.min_start_unix_nano, meta.max_end_unix_nano);
         if meta.tempo.is_none()
             && meta.parts.is_empty()
-            && mask.times.overlaps(&seconds)
+            && mask.times.overlaps(&meta.seconds())
             && !mask.receipt.replaced_blocks.contains(&meta.id)
         {
             let (level, ids) =

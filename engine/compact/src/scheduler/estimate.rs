@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use skein_catalog::{BlockMeta, TenantBlocks, manifest::IndexSegment, ranges::Ranges};
+use skein_catalog::{BlockMeta, TenantBlocks, manifest::IndexSegment};
 
 use crate::{jobs::Work, memory};
 
@@ -49,9 +49,7 @@ fn may_share_patch(block: &BlockMeta, segment: &IndexSegment, window_nanos: u64)
     let window = |unix_nano: u64| unix_nano / window_nanos.max(1);
     (window(segment.first_arrival_unix_nano)..=window(segment.last_arrival_unix_nano))
         .contains(&window(block.created_unix_nano))
-        || segment
-            .times
-            .overlaps(&Ranges::seconds(block.min_start_unix_nano, block.max_end_unix_nano))
+        || segment.times.overlaps(&block.seconds())
 }
 
 /// Returns the memory for the `new` blocks, and for all spans of the segments that a job `may_read`.
