@@ -42,6 +42,72 @@ pub(super) struct Backlog {
     pub(super) restore_idle: Duration,
 }
 
+/// The name of a gauge by tenant, its help text, and its value.
+type BacklogGauge = (&'static str, &'static str, fn(&Backlog) -> u64);
+
+const BACKLOG_GAUGES: [BacklogGauge; 14] = [
+    ("tempodb_compaction_outstanding_blocks", "Blocks waiting to be indexed or rewritten", |it| {
+        it.due_blocks as u64
+    }),
+    (
+        "skein_compaction_tempo_bytes",
+        "Size of the Tempo blocks that have not been rewritten, in bytes",
+        |it| it.tempo_bytes,
+    ),
+    ("skein_catalog_unsettled_blocks", "Unindexed blocks, excluding Tempo blocks", |it| {
+        it.unindexed_blocks as u64
+    }),
+    (
+        "skein_catalog_unsettled_age_seconds",
+        "Age of the oldest unindexed block, in seconds; 0 if there is none",
+        |it| it.unindexed_age.as_secs(),
+    ),
+    ("skein_catalog_periods", "Index segments in the manifest", |it| it.segments as u64),
+    (
+        "skein_catalog_lost_blocks",
+        "Blocks whose data went missing from the store within the last day",
+        |it| it.lost_blocks,
+    ),
+    (
+        "skein_catalog_lost_spans",
+        "Spans in the blocks that went missing within the last day",
+        |it| it.lost_spans,
+    ),
+    (
+        "skein_retention_complete_seconds",
+        "Age up to which no trace has been removed by downsampling or retention, in seconds",
+        |it| it.complete_age.as_secs(),
+    ),
+    (
+        "skein_retention_failing",
+        "1 while downsampling fails or the list of kept traces is unreadable",
+        |it| it.is_retention_failing.into(),
+    ),
+    (
+        "skein_retention_size_limited",
+        "1 if max_bytes has downsampled or deleted blocks early within the last day",
+        |it| it.is_size_limited.into(),
+    ),
+    ("skein_deletions_open", "Requests to delete or mask traces that have not completed", |it| {
+        it.open_deletions as u64
+    }),
+    (
+        "skein_deletions_age_seconds",
+        "Age of the oldest open request to delete or mask traces, in seconds; 0 if there is none",
+        |it| it.deletions_age.as_secs(),
+    ),
+    (
+        "skein_retention_grace_seconds",
+        "Time left to undo a retention reduction, in seconds; 0 outside a grace period",
+        |it| it.grace_left.as_secs(),
+    ),
+    (
+        "skein_restore_idle_seconds",
+        "Time since an unfinished restore last renewed its hold, in seconds; 0 without a hold",
+        |it| it.restore_idle.as_secs(),
+    ),
+];
+
 /// Counters and gauges of compaction and retention. The label `level` is the highest level among
 /// the inputs of a merge.
 #[derive(Debug)]
@@ -51,20 +117,8 @@ pub struct CompactionMetrics {
     bytes_written: IntCounterVec,
     traces_combined: IntCounterVec,
     errors: IntCounter,
-    outstanding: IntGaugeVec,
-    tempo_bytes: IntGaugeVec,
-    unindexed_blocks: IntGaugeVec,
-    unindexed_age: IntGaugeVec,
-    segments: IntGaugeVec,
-    lost_blocks: IntGaugeVec,
-    lost_spans: IntGaugeVec,
-    complete_age: IntGaugeVec,
-    retention_failing: IntGaugeVec,
-    size_limited: IntGaugeVec,
-    open_deletions: IntGaugeVec,
-    deletions_age: IntGaugeVec,
-    grace_left: IntGaugeVec,
-    restore_idle: IntGaugeVec,
+    /// In the order of [`BACKLOG_GAUGES`].
+    backlog: Vec<IntGaugeVec>,
     shown_tenants: TenantLabels,
     jobs: IntCounterVec,
     job_seconds: CounterVec,
@@ -81,7 +135,7 @@ impl CompactionMetrics {
     /// Registers the metrics. Errors: `Internal` if the registry has them already.
     pub fn new(registry: &Registry) -> Result<Self> {
         let by_level = |name, help| registry.counters(name, help, &["level"]);
-        let by_tenant = |name, help| registry.gauges(name, help, &["tenant"]);
+        let by_tenant = |&(name, help, _): &BacklogGauge| registry.gauges(name, help, &["tenant"]);
         let job_seconds = Opts::new(
             "skein_catalog_job_seconds_total",
             "Time that workers spent on jobs, in seconds",
@@ -104,59 +158,7 @@ impl CompactionMetrics {
                 "Traces combined from several input blocks into one",
             )?,
             errors: registry.counter("tempodb_compaction_errors_total", "Jobs that failed")?,
-            outstanding: by_tenant(
-                "tempodb_compaction_outstanding_blocks",
-                "Blocks waiting to be indexed or rewritten",
-            )?,
-            tempo_bytes: by_tenant(
-                "skein_compaction_tempo_bytes",
-                "Size of the Tempo blocks that have not been rewritten, in bytes",
-            )?,
-            unindexed_blocks: by_tenant(
-                "skein_catalog_unsettled_blocks",
-                "Unindexed blocks, excluding Tempo blocks",
-            )?,
-            unindexed_age: by_tenant(
-                "skein_catalog_unsettled_age_seconds",
-                "Age of the oldest unindexed block, in seconds; 0 if there is none",
-            )?,
-            segments: by_tenant("skein_catalog_periods", "Index segments in the manifest")?,
-            lost_blocks: by_tenant(
-                "skein_catalog_lost_blocks",
-                "Blocks whose data went missing from the store within the last day",
-            )?,
-            lost_spans: by_tenant(
-                "skein_catalog_lost_spans",
-                "Spans in the blocks that went missing within the last day",
-            )?,
-            complete_age: by_tenant(
-                "skein_retention_complete_seconds",
-                "Age up to which no trace has been removed by downsampling or retention, in seconds",
-            )?,
-            retention_failing: by_tenant(
-                "skein_retention_failing",
-                "1 while downsampling fails or the list of kept traces is unreadable",
-            )?,
-            size_limited: by_tenant(
-                "skein_retention_size_limited",
-                "1 if max_bytes has downsampled or deleted blocks early within the last day",
-            )?,
-            open_deletions: by_tenant(
-                "skein_deletions_open",
-                "Requests to delete or mask traces that have not completed",
-            )?,
-            deletions_age: by_tenant(
-                "skein_deletions_age_seconds",
-                "Age of the oldest open request to delete or mask traces, in seconds; 0 if there is none",
-            )?,
-            grace_left: by_tenant(
-                "skein_retention_grace_seconds",
-                "Time left to undo a retention reduction, in seconds; 0 outside a grace period",
-            )?,
-            restore_idle: by_tenant(
-                "skein_restore_idle_seconds",
-                "Time since an unfinished restore last renewed its hold, in seconds; 0 without a hold",
-            )?,
+            backlog: BACKLOG_GAUGES.iter().map(by_tenant).collect::<Result<_>>()?,
             shown_tenants: TenantLabels::default(),
             jobs: registry.counters(
                 "skein_catalog_jobs_total",
@@ -228,29 +230,9 @@ impl CompactionMetrics {
         if !self.shown_tenants.admit(tenant) {
             return;
         }
-        for (gauge, value) in self.gauges(backlog) {
-            gauge.with_label_values(&[tenant]).set(value as i64);
+        for (gauge, (.., value)) in self.backlog.iter().zip(BACKLOG_GAUGES) {
+            gauge.with_label_values(&[tenant]).set(value(&backlog) as i64);
         }
-    }
-
-    /// Returns all gauges by tenant, each with its value.
-    fn gauges(&self, backlog: Backlog) -> Vec<(&IntGaugeVec, u64)> {
-        vec![
-            (&self.outstanding, backlog.due_blocks as u64),
-            (&self.tempo_bytes, backlog.tempo_bytes),
-            (&self.unindexed_blocks, backlog.unindexed_blocks as u64),
-            (&self.unindexed_age, backlog.unindexed_age.as_secs()),
-            (&self.segments, backlog.segments as u64),
-            (&self.lost_blocks, backlog.lost_blocks),
-            (&self.lost_spans, backlog.lost_spans),
-            (&self.complete_age, backlog.complete_age.as_secs()),
-            (&self.retention_failing, backlog.is_retention_failing.into()),
-            (&self.size_limited, backlog.is_size_limited.into()),
-            (&self.open_deletions, backlog.open_deletions as u64),
-            (&self.deletions_age, backlog.deletions_age.as_secs()),
-            (&self.grace_left, backlog.grace_left.as_secs()),
-            (&self.restore_idle, backlog.restore_idle.as_secs()),
-        ]
     }
 
     /// Removes the gauges of all tenants but `tenants`, which must be sorted.
@@ -265,7 +247,7 @@ impl CompactionMetrics {
     }
 
     fn remove_gauges(&self, tenant: &str) {
-        for (gauge, _) in self.gauges(Backlog::default()) {
+        for gauge in &self.backlog {
             // Ignore the error: it only means that the series does not exist.
             let _ = gauge.remove_label_values(&[tenant]);
         }

@@ -175,18 +175,12 @@ pub async fn witnessed_loss(
     tenant: &TenantId,
     now_unix_nano: u64,
 ) -> Result<Loss> {
-    let mut state = State::read(witness, tenant);
+    let state = State::read(witness, tenant);
     let found = poller.reconcile(tenant).await?;
     let (view, manifest) = (catalog.snapshot(tenant), found.manifest.as_ref().map(|it| &*it.0));
     let changed = manifest.filter(|_| !state.is_current(manifest));
     // The scheduler may have moved to another process since.
-    let (full, longest) = (state.retention, state.longest_retention);
-    for holdings in [&mut state.segments, &mut state.blocks] {
-        holdings.retain(|it| {
-            let age = if it.is_downsampled { longest } else { full };
-            !has_outlived(it.first_unix_nano, age, now_unix_nano)
-        });
-    }
+    let state = state.retained_at(state.retention, state.longest_retention, now_unix_nano);
     let blocks = state.lost_blocks(store, tenant, &view, changed).await?;
     let mut loss =
         state.loss_of(&beyond(&state.segments, manifest), &view, manifest).unwrap_or_default();
@@ -225,18 +219,19 @@ impl State {
 
     /// Returns the holdings that retention leaves whole.
     fn retained(&self, pass: &Pass<'_>) -> Self {
-        let (settings, now) = (&pass.settings, pass.now());
+        let settings = &pass.settings;
+        self.retained_at(settings.block_retention, settings.longest_retention(), pass.now())
+    }
+
+    fn retained_at(&self, retention: Duration, longest: Duration, now_unix_nano: u64) -> Self {
         let stays = |it: &Holding| {
-            let age = if it.is_downsampled {
-                settings.longest_retention()
-            } else {
-                settings.block_retention
-            };
-            !has_outlived(it.first_unix_nano, age, now)
+            let age = if it.is_downsampled { longest } else { retention };
+            !has_outlived(it.first_unix_nano, age, now_unix_nano)
         };
         Self {
             segments: self.segments.iter().copied().filter(stays).collect(),
             blocks: self.blocks.iter().copied().filter(stays).collect(),
+            losses: self.losses.clone(),
             ..Self::default()
         }
     }
