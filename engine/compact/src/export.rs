@@ -30,6 +30,8 @@ use skein_spans::{
     set::SpanSet,
 };
 
+use crate::jobs::computed;
+
 /// Writes the spans of one tenant to a store, in the format vParquet4. This format has no weights, so
 /// each span of a downsampled block counts once there.
 #[derive(Debug)]
@@ -101,10 +103,7 @@ impl<'a> Export<'a> {
         for group in 0..open.index().row_groups.len() {
             groups.push(open.read(group, &columns, &events, None).await?.0);
         }
-        let objects =
-            skein_base::determinism::spawn_blocking(move || rewrite(&open, &groups, visible))
-                .await
-                .map_err(|e| Error::internal("exporting a block").with_source(e))??;
+        let objects = computed(move || rewrite(&open, &groups, visible)).await?;
         let meta = objects.meta(&meta, self.replication_factor);
         let blooms = objects.blooms.into_iter().enumerate();
         let blooms = blooms.map(|(shard, bytes)| (bloom_name(shard as u32), bytes));
@@ -118,8 +117,20 @@ impl<'a> Export<'a> {
         Ok(Some(meta))
     }
 
+    /// Copies all objects of a block except its metas, and then writes its meta.
     async fn copy(&self, store: &dyn ObjectStore, block: &BlockMeta) -> Result<Option<BlockMeta>> {
-        copy_objects(store, block, self.target).await?;
+        let folder = block_path(&block.tenant, block.id);
+        let copy = async {
+            let objects: Vec<_> = store.list(Some(&folder)).try_collect().await?;
+            for object in objects {
+                if !matches!(object.location.filename(), Some(META_NAME | COMPACTED_META_NAME)) {
+                    let bytes = store.get(&object.location).await?.bytes().await?;
+                    self.target.put(&object.location, bytes.into()).await?;
+                }
+            }
+            Ok::<(), object_store::Error>(())
+        };
+        copy.await.map_err(|e| Error::from(e).context(format!("copying {folder}")))?;
         write_meta(self.target, block).await?;
         Ok(Some(block.clone()))
     }
@@ -132,10 +143,8 @@ impl<'a> Export<'a> {
         tenant: &TenantId,
         id: BlockId,
     ) -> Result<Option<BlockMeta>> {
-        let encode = move || write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK));
-        let objects = skein_base::determinism::spawn_blocking(encode)
-            .await
-            .map_err(|e| Error::internal("exporting spans").with_source(e))??;
+        let objects =
+            computed(move || write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK))).await?;
         // First write a block in Skein's own format to memory, because only such blocks can be
         // converted.
         let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
@@ -166,25 +175,4 @@ fn rewrite(
         writer.add(TraceId(id.to_be_bytes()), &trace.finish())?;
     }
     writer.finish()
-}
-
-/// Copies all objects of a block except its metas.
-async fn copy_objects(
-    store: &dyn ObjectStore,
-    block: &BlockMeta,
-    target: &dyn ObjectStore,
-) -> Result<()> {
-    let folder = block_path(&block.tenant, block.id);
-    let doing = || format!("copying {folder}");
-    let copy = async {
-        let objects: Vec<_> = store.list(Some(&folder)).try_collect().await?;
-        for object in objects {
-            if !matches!(object.location.filename(), Some(META_NAME | COMPACTED_META_NAME)) {
-                let bytes = store.get(&object.location).await?.bytes().await?;
-                target.put(&object.location, bytes.into()).await?;
-            }
-        }
-        Ok::<(), object_store::Error>(())
-    };
-    copy.await.map_err(|e| Error::from(e).context(doing()))
 }

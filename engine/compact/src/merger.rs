@@ -20,7 +20,7 @@ use skein_catalog::{
 };
 use skein_spans::{BlockId, builder::SpanBuilder, gather::OrderedSpans, schema::ColumnPolicy};
 
-use super::{CompactionSettings, memory, parts::write_list};
+use super::{CompactionSettings, jobs::computed, memory, parts::write_list};
 
 /// Merges blocks in memory. Cost: all spans of the written block are in memory as columns, some 150
 /// to 400 bytes per span.
@@ -194,16 +194,15 @@ pub(super) async fn write_spans(
     span_bytes: Option<u64>,
     version: BlockVersion,
 ) -> Result<BlockMeta> {
-    let (objects, unpacked) = skein_base::determinism::spawn_blocking(move || {
+    let (objects, unpacked) = computed(move || {
         let set = builder.snapshot();
         drop(builder);
         let shared = unpacked_table_bytes(&set.resources) + unpacked_table_bytes(&set.scopes);
         let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
-        (write_block_up_to(version, &OrderedSpans::of(set, ColumnPolicy::BLOCK)), unpacked)
+        Ok((write_block_up_to(version, &OrderedSpans::of(set, ColumnPolicy::BLOCK))?, unpacked))
     })
-    .await
-    .map_err(|e| Error::internal("compacting blocks").with_source(e))?;
-    let written = put_block(store, tenant, id, objects?).await;
+    .await?;
+    let written = put_block(store, tenant, id, objects).await;
     if written.is_err() {
         discard(store, tenant, id).await;
     }

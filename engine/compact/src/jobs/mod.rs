@@ -380,7 +380,7 @@ impl JobRunner {
 }
 
 /// Runs a long computation on a thread of its own, so that requests go on meanwhile.
-async fn computed<T: Send + 'static>(
+pub(crate) async fn computed<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let ended = skein_base::determinism::spawn_blocking(work).await;
