@@ -14,6 +14,7 @@
 //! | [`replicas`] | second copies of the manifest and the segments that downsampled days depend on |
 //! | `view`, `edits` | the view of a tenant, and changes to it |
 //! | [`deletions`], [`kept`] | requests to delete or mask traces; single traces that are kept |
+//! | [`redaction`] | applies the rule of a mask to spans, and previews its effect |
 //! | [`cancellation`], [`tombstones`] | cancels an open request; remembers the traces of a finished one |
 //! | [`checkpoint`], [`restore_lock`] | a state to go back to; how a restore changes the manifest |
 //! | [`restore_hold`] | how a restore holds back retention and purges |
@@ -57,6 +58,7 @@ pub mod poll;
 pub mod ranges;
 mod recent;
 pub mod records;
+pub mod redaction;
 mod removal;
 pub mod replicas;
 pub mod restore_hold;

@@ -11,7 +11,6 @@
 //! | `worker` | asks for jobs and runs them |
 //! | [`jobs`] | index, downsample, purge, merge and rewrite |
 //! | [`keep`] | the rules that keep traces beyond the retention |
-//! | [`redaction`] | masks texts in spans |
 //! | `processes` | the requests to all processes while traces are erased |
 //! | [`cluster`] | elects the scheduler among several processes |
 //! | `trigger` | has blocks indexed at once |
@@ -54,7 +53,6 @@ mod parts;
 mod processes;
 mod queue;
 mod read_only;
-pub mod redaction;
 mod repetition;
 pub mod restore;
 pub mod retention;

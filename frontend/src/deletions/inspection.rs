@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, stream};
 use skein_base::{error::Result, tenant::TenantId};
-use skein_compact::redaction::{Effect, Leftover, Preview, without_scope};
+use skein_catalog::redaction::{Effect, Leftover, Preview, without_scope};
 use skein_query::TraceRequest;
 use skein_spans::TraceId;
 use tokio::time::{Instant, timeout_at};

@@ -2,8 +2,10 @@
 
 use serde_json::{Value, json};
 use skein_base::clock::format_rfc3339;
-use skein_catalog::deletions::{Action, Deletion, State};
-use skein_compact::redaction::written_pattern;
+use skein_catalog::{
+    deletions::{Action, Deletion, State},
+    redaction::written_pattern,
+};
 use skein_spans::BlockId;
 
 /// The places that may still have copies of erased spans.

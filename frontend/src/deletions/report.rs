@@ -11,11 +11,9 @@ use skein_catalog::{
     deletions::{Action, Deletion},
     manifest::Totals,
     ranges::Ranges,
-};
-use skein_compact::{
-    recoverable::Recoverable,
     redaction::{Effect, Preview, Redaction},
 };
+use skein_compact::recoverable::Recoverable;
 use skein_engine::service::engine::Engine;
 use skein_query::TagNamesRequest;
 use skein_traceql::Query;

@@ -9,8 +9,10 @@ use skein_base::{
     error::{Error, Result},
     time::Window,
 };
-use skein_catalog::deletions::Action;
-use skein_compact::redaction::{Redaction, stored_pattern};
+use skein_catalog::{
+    deletions::Action,
+    redaction::{Redaction, stored_pattern},
+};
 use skein_spans::TraceId;
 use skein_traceql::QueryBody;
 

@@ -25,6 +25,7 @@ use skein_catalog::{
     lookback::holders_of_hashes,
     manifest::{IndexSegment, Manifest},
     ranges::Ranges,
+    redaction::Redaction,
     segment::{IndexedBlock, trace_hash},
 };
 use skein_proto::otlp::trace::v1::ResourceSpans;
@@ -36,7 +37,6 @@ use super::{
     loading::read_rows,
     reading::{BlockReads, OPENS_AT_ONCE, groups_with},
 };
-use crate::redaction::Redaction;
 
 /// How often all masks of a trace are applied. The replacement of one may complete a match of another.
 const MASK_ROUNDS_MAX: usize = 8;
