@@ -180,6 +180,23 @@ impl Jobs {
         self.apply(&outcome).await
     }
 
+    /// Lets the store fail at each change of a job in turn, until the job succeeds and is applied.
+    async fn run_despite_failures(&mut self, work: Work) {
+        for changes in 0.. {
+            let store =
+                Arc::new(FaultyStore::failing(self.store.clone(), changes, LastChange::Lost));
+            let job = Job { tenant: tenant(), id: BlockId::random(), work: work.clone() };
+            let result = self.runner(store.clone()).run(&job).await;
+            assert_eq!(result.is_err(), store.has_failed());
+            assert!(self.catalog.unreadable().is_empty());
+            if result.is_ok() {
+                let outcome = Outcome::read(&*self.store, &job).await.unwrap();
+                self.apply(&outcome).await;
+                break;
+            }
+        }
+    }
+
     /// Writes a block and indexes it.
     async fn add(&mut self, sent: &[Sent]) -> BlockMeta {
         let meta = self.block(sent).await;
@@ -710,17 +727,6 @@ async fn a_failure_of_the_store_fails_the_indexing_and_blames_no_block() {
     let mut world = Jobs::new().await;
     world.add(&spans(1..9, 1, START)).await;
     let late = world.block(&spans(8..12, 2, START)).await;
-    for changes in 0.. {
-        let store = Arc::new(FaultyStore::failing(world.store.clone(), changes, LastChange::Lost));
-        let job = Job { tenant: tenant(), id: BlockId::random(), work: world.indexing(&[late.id]) };
-        let result = world.runner(store.clone()).run(&job).await;
-        assert_eq!(result.is_err(), store.has_failed());
-        assert!(world.catalog.unreadable().is_empty());
-        if result.is_ok() {
-            let outcome = Outcome::read(&*world.store, &job).await.unwrap();
-            world.apply(&outcome).await;
-            break;
-        }
-    }
+    world.run_despite_failures(world.indexing(&[late.id])).await;
     world.assert_whole().await;
 }

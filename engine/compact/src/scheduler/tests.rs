@@ -156,6 +156,19 @@ impl Schedulers {
         meta
     }
 
+    /// Opens the request `id(1)`, which deletes one trace.
+    async fn request_deletion(&self) {
+        let deletion = Deletion {
+            id: id(1),
+            action: Action::Delete,
+            query: None,
+            traces: vec![3],
+            times: std::iter::once(0..u64::MAX).collect(),
+            receipt: Receipt::default(),
+        };
+        deletions::create(&*self.store, &tenant(), &deletion).await.unwrap();
+    }
+
     /// Copies a block that a Grafana Tempo wrote into the store, and returns its id.
     async fn copy_tempo_block(&self) -> BlockId {
         const ID: &str = "0f6e6582-ef4c-49eb-be05-2d0cefb272b9";
@@ -444,15 +457,7 @@ async fn a_job_that_ends_after_its_request_was_cancelled_deletes_nothing() {
     let world = Schedulers::new();
     world.ingest(0..10, 1).await;
     world.ingest(10..20, 1).await;
-    let deletion = Deletion {
-        id: id(1),
-        action: Action::Delete,
-        query: None,
-        traces: vec![3],
-        times: std::iter::once(0..u64::MAX).collect(),
-        receipt: Receipt::default(),
-    };
-    deletions::create(&*world.store, &tenant(), &deletion).await.unwrap();
+    world.request_deletion().await;
     // The tenant has no manifest yet, so neither has the checkpoint.
     let process = world.start();
     process.plan().await;
@@ -658,15 +663,7 @@ async fn a_deletion_waits_for_old_members_and_for_the_rewrite_of_tempos_blocks()
     world.settings.block_retention = Duration::ZERO;
     let of_tempo = world.copy_tempo_block().await;
     world.ingest(0..10, 1).await;
-    let deletion = Deletion {
-        id: id(1),
-        action: Action::Delete,
-        query: None,
-        traces: vec![3],
-        times: std::iter::once(0..u64::MAX).collect(),
-        receipt: Receipt::default(),
-    };
-    deletions::create(&*world.store, &tenant(), &deletion).await.unwrap();
+    world.request_deletion().await;
     let store = world.store.clone();
     let receipt =
         async || deletions::read(&*store, &tenant(), id(1)).await.unwrap().unwrap().receipt;

@@ -395,17 +395,7 @@ async fn a_crash_at_any_write_and_a_lost_manifest_leave_all_spans_or_the_downsam
 #[tokio::test]
 async fn a_failure_of_the_store_fails_the_downsampling_and_blames_no_block() {
     let mut world = Jobs::with_traces().await;
-    for changes in 0.. {
-        let store = Arc::new(FaultyStore::failing(world.store.clone(), changes, LastChange::Lost));
-        let work = world.downsampling(world.manifest.segments[0].id, DAY, &rules(0.5));
-        let job = Job { tenant: tenant(), id: BlockId::random(), work };
-        let result = world.runner(store.clone()).run(&job).await;
-        assert_eq!(result.is_err(), store.has_failed());
-        assert!(world.catalog.unreadable().is_empty());
-        if result.is_ok() {
-            world.apply(&Outcome::read(&*world.store, &job).await.unwrap()).await;
-            break;
-        }
-    }
+    let work = world.downsampling(world.manifest.segments[0].id, DAY, &rules(0.5));
+    world.run_despite_failures(work).await;
     world.assert_exact().await;
 }
