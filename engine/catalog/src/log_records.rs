@@ -15,7 +15,6 @@ use skein_base::{
 };
 use skein_spans::{
     BlockId, TraceId,
-    event::Event,
     logs::{LogRecords, SpanKey},
 };
 use skein_store::corruption;
@@ -61,12 +60,12 @@ pub fn encode(
     while !rest.is_empty() {
         let mut bytes = 0;
         let fitting = rest.iter().take_while(|&&key| {
-            bytes += records.get(key).iter().map(Event::memory_bytes).sum::<usize>();
+            bytes += records.size_of(key).1;
             bytes <= PART_BYTES
         });
         let own;
         (own, rest) = rest.split_at(fitting.count().max(1));
-        let count: usize = own.iter().map(|&key| records.get(key).len()).sum();
+        let count: usize = own.iter().map(|&key| records.size_of(key).0).sum();
         let name = format!("{block}.{}.{count}", objects.len());
         objects.push((catalog_path(FOLDER, tenant).join(name), encode_part(records, own)?));
     }
@@ -121,7 +120,7 @@ pub async fn erase(store: &dyn ObjectStore, tenant: &TenantId, traces: &[u128]) 
             _ => {}
         }
         let (mut kept, erased): (Vec<_>, Vec<_>) = records.keys().partition(|&key| stays(key));
-        removed += erased.iter().map(|&key| records.get(key).len() as u64).sum::<u64>();
+        removed += erased.iter().map(|&key| records.size_of(key).0 as u64).sum::<u64>();
         kept.sort_unstable();
         if kept.is_empty() {
             super::records::delete(store, &object.path).await?;
@@ -200,7 +199,7 @@ impl StoredRecords {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use object_store::memory::InMemory;
-    use skein_spans::otlp::wire::write_bytes_field;
+    use skein_spans::{event::Event, otlp::wire::write_bytes_field};
 
     use super::*;
 

@@ -342,6 +342,7 @@ impl SpanBuilder {
             scopes: self.scopes.snapshot(),
             traces: self.traces.by_id.len(),
             version: self.version,
+            superseded: self.logs.superseded.clone(),
         }
     }
 

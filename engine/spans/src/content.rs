@@ -107,8 +107,8 @@ impl SpanContent {
 impl SpanSet {
     /// Returns the content of a row, which is given as a chunk and a row in it. Cost: a binary
     /// search per attribute, and a copy of the span.
-    pub fn content(&self, (chunk, row): (u32, u32)) -> SpanContent {
-        let (chunk, at) = (&*self.chunks[chunk as usize], row as usize);
+    pub fn content(&self, (number, row): (u32, u32)) -> SpanContent {
+        let (chunk, at) = (&*self.chunks[number as usize], row as usize);
         SpanContent {
             duration_nanos: chunk.duration_nanos[at],
             kind: chunk.kind[at],
@@ -119,9 +119,7 @@ impl SpanSet {
             resource: self.resources.entries()[chunk.resource[at] as usize].to_vec(),
             scope: self.scopes.entries()[chunk.scope[at] as usize].to_vec(),
             attributes: attributes_at(&self.attributes, &chunk.attributes, row),
-            events: entries_of(&chunk.events.spans, row)
-                .map(|at| self.event_content(chunk, at))
-                .collect(),
+            events: self.events((number, row)),
             links: entries_of(&chunk.links.spans, row).map(|at| link_content(chunk, at)).collect(),
             trace_state: bytes_at(&chunk.trace_state, row),
             rare: std::array::from_fn(|field| rare_at(&chunk.rare[field], row)),
@@ -129,6 +127,12 @@ impl SpanSet {
                 rare_at(&chunk.rare[Rare::SampleRate as usize], row).unwrap_or(0),
             ),
         }
+    }
+
+    /// Returns the events of a row.
+    pub(crate) fn events(&self, (chunk, row): (u32, u32)) -> Vec<Event> {
+        let chunk = &*self.chunks[chunk as usize];
+        entries_of(&chunk.events.spans, row).map(|at| self.event_content(chunk, at)).collect()
     }
 
     fn event_content(&self, chunk: &SpanChunk, at: usize) -> Event {

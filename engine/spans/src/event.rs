@@ -83,12 +83,6 @@ impl Event {
         let pairs = self.attributes.iter().map(|(key, value)| key.len() + value.len() + PAIR_BYTES);
         EVENT_BYTES + self.name.len() + pairs.sum::<usize>()
     }
-
-    /// Estimates the memory of this struct and its allocations.
-    pub fn memory_bytes(&self) -> usize {
-        const PAIR_BYTES: usize = 80;
-        size_of::<Self>() + self.wire_bytes() + self.attributes.len() * PAIR_BYTES
-    }
 }
 
 /// Replaces the content of `message` by a `KeyValue`, and returns it. `value` is an `AnyValue` message.

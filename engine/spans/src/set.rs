@@ -137,6 +137,9 @@ pub struct SpanSet {
     pub traces: usize,
     /// Grows with every span. So two sets of one builder are equal if their versions are equal.
     pub version: u64,
+    /// Rows of which the set has a copy with more [logged events](crate::logs). Sorting drops them without
+    /// comparing their content.
+    pub(crate) superseded: Arc<hashbrown::HashSet<crate::tree::RowRef>>,
 }
 
 impl SpanSet {
@@ -178,7 +181,7 @@ impl SpanSet {
                 _ => chunks.push(Arc::new(chunk.only_rows(&rows))),
             }
         }
-        (!chunks.is_empty()).then(|| Self { chunks, ..self.clone() })
+        (!chunks.is_empty()).then(|| Self { chunks, superseded: Arc::default(), ..self.clone() })
     }
 
     /// Returns the trace ids of the spans `rows`, counted in order of arrival. Neighbours that are

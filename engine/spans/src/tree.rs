@@ -256,6 +256,9 @@ fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> usize {
         if until - from == 1 {
             nodes[kept] = nodes[from];
             kept += 1;
+        } else if let Some(only) = only_current_copy(set, &nodes[from..until]) {
+            nodes[kept] = only;
+            kept += 1;
         } else {
             let mut twins: Vec<(SpanContent, Node)> =
                 nodes[from..until].iter().map(|node| (set.content(node.row), *node)).collect();
@@ -272,6 +275,12 @@ fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> usize {
         from = until;
     }
     kept
+}
+
+/// Returns the one of `twins` that supersedes all others, if there is one.
+fn only_current_copy(set: &SpanSet, twins: &[Node]) -> Option<Node> {
+    let mut current = twins.iter().filter(|node| !set.superseded.contains(&node.row));
+    current.next().filter(|_| current.next().is_none()).copied()
 }
 
 /// Copies of a span may differ in details, such as flags, that some of them have lost. Keeps only

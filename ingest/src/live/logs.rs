@@ -35,7 +35,7 @@ impl LogAccount {
         Self { waiting: metrics.waiting(&tenant), memory: budget.claim(0), tenant, metrics, budget }
     }
 
-    /// Counts what has become of the records of `builder`. Returns the bytes that its spans have gained.
+    /// Updates the metrics and the memory claim from `builder`. Returns the bytes that its spans have gained.
     pub(super) fn update(&mut self, builder: &mut SpanBuilder) -> u64 {
         let (counts, records) = (builder.take_log_counts(), builder.waiting_records());
         self.metrics.add_counts(&self.tenant, counts);

@@ -40,7 +40,7 @@ pub(crate) struct Attachments {
     /// The number of chunks that earlier snapshots have looked at.
     chunks_seen: usize,
     /// The rows of which the builder has a copy with more events.
-    superseded: HashSet<RowRef>,
+    pub(crate) superseded: Arc<HashSet<RowRef>>,
 }
 
 impl SpanBuilder {
@@ -107,7 +107,7 @@ impl SpanBuilder {
         }
         // The span's events are in the columns already, so a change to them needs a copy. An exported span
         // comes with logged events.
-        let records = self.logs.waiting.get(span.key());
+        let records = if own.is_empty() { Vec::new() } else { self.logs.waiting.get(span.key()) };
         if own.iter().any(|it| it.record_time().is_some() || records.iter().any(|r| it.takes(r))) {
             return Ok(());
         }
@@ -164,6 +164,9 @@ impl SpanBuilder {
     /// `rows` have one span id. They are copies of one span, or different spans as in Zipkin. Then the server
     /// span gets the `records`.
     fn enrich(&mut self, set: &SpanSet, rows: &[RowRef], mut records: Vec<Event>) {
+        if let &[row] = rows {
+            return self.enrich_span(set, (row, &set.events(row)), &[], records);
+        }
         let describe = |&(chunk, row): &RowRef| {
             let (own, at) = (&set.chunks[chunk as usize], row as usize);
             let place = (own.kind[at] == SERVER_KIND, own.start_unix_nano[at]);
@@ -174,27 +177,36 @@ impl SpanBuilder {
         let (mut spans, mut positions) =
             (Vec::<Vec<(&SpanContent, RowRef)>>::new(), HashMap::new());
         for (place, content, row) in &all {
-            let at = match rows {
-                [_] => 0,
-                _ => *positions.entry((place, content.essence())).or_insert(spans.len()),
-            };
+            let at = *positions.entry((place, content.essence())).or_insert(spans.len());
             spans.resize_with(spans.len().max(at + 1), Vec::new);
             spans[at].push((content, *row));
         }
         for mut copies in spans {
             copies.sort_by_cached_key(|(content, _)| content.details());
             let Some((richest, row)) = copies.pop() else { continue };
-            let (mut events, mut added) = (SpanEvents::of(&richest.events), 0);
-            for (poorer, row) in copies {
-                added += unite(&mut events.logged, SpanEvents::of(&poorer.events).logged).attached;
-                self.logs.superseded.insert(row);
-            }
-            let counts = events.add(std::mem::take(&mut records));
-            self.logs.counts += counts;
-            if added + counts.attached > 0 {
-                self.append_copy(set, row, &richest.events, &events.merged());
-                self.logs.superseded.insert(row);
-            }
+            self.enrich_span(set, (row, &richest.events), &copies, std::mem::take(&mut records));
+        }
+    }
+
+    /// Gives the span in `row`, which has the events `old`, the logged events of its `poorer` copies and the
+    /// `records`.
+    fn enrich_span(
+        &mut self,
+        set: &SpanSet,
+        (row, old): (RowRef, &[Event]),
+        poorer: &[(&SpanContent, RowRef)],
+        records: Vec<Event>,
+    ) {
+        let (mut events, mut added) = (SpanEvents::of(old), 0);
+        for (content, row) in poorer {
+            added += unite(&mut events.logged, SpanEvents::of(&content.events).logged).attached;
+            Arc::make_mut(&mut self.logs.superseded).insert(*row);
+        }
+        let counts = events.add(records);
+        self.logs.counts += counts;
+        if added + counts.attached > 0 {
+            self.append_copy(set, row, old, &events.merged());
+            Arc::make_mut(&mut self.logs.superseded).insert(row);
         }
     }
 

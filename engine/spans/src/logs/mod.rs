@@ -50,7 +50,7 @@ pub const EVENTS_PER_SPAN_MAX: usize = 128;
 const EXCEPTION_SEVERITY: i64 = 17;
 const DEFAULT_SEVERITY: i64 = 9;
 
-/// What has become of log records.
+/// Counts of log records, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogCounts {
     /// The records that became events, or were merged into one.

@@ -5,14 +5,14 @@
 
 use hashbrown::HashMap;
 
-use super::{LogCounts, unite};
+use super::{EVENTS_PER_SPAN_MAX, LogCounts, unite};
 use crate::{
     TraceId,
     builder::SpanFields,
     event::Event,
     otlp::{
         decode::{DecodeError, Visitor, walk_request},
-        wire::{WireError, write_bytes_field},
+        wire::{Fields, WireError, write_bytes_field, write_varint},
     },
 };
 
@@ -20,9 +20,11 @@ use crate::{
 pub type SpanKey = (TraceId, i64);
 
 /// The memory of an entry besides its events.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_BYTES: usize = 96;
+/// The field of a `Span` message with its events.
+const EVENTS_FIELD: u32 = 11;
 
-/// Log records that wait for their spans.
+/// Log records that wait for their spans. They stay encoded: behind a tail sampler, most are never read.
 #[derive(Debug, Default)]
 pub struct LogRecords {
     by_span: HashMap<SpanKey, Entry>,
@@ -32,9 +34,17 @@ pub struct LogRecords {
 
 #[derive(Debug)]
 struct Entry {
-    events: Vec<Event>,
+    /// The events, as fields of a `Span` message.
+    fields: Box<[u8]>,
+    count: usize,
     /// The arrival of the first event.
     since_unix_nano: u64,
+}
+
+impl Entry {
+    fn memory_bytes(&self) -> usize {
+        ENTRY_BYTES + self.fields.len()
+    }
 }
 
 impl LogRecords {
@@ -65,24 +75,29 @@ impl LogRecords {
     }
 
     /// Returns the records of a span.
-    pub fn get(&self, key: SpanKey) -> &[Event] {
-        self.by_span.get(&key).map_or(&[], |entry| &entry.events)
+    pub fn get(&self, key: SpanKey) -> Vec<Event> {
+        self.by_span.get(&key).map_or_else(Vec::new, |entry| events_in(&entry.fields))
+    }
+
+    /// Returns the number of records of a span, and their memory.
+    pub fn size_of(&self, key: SpanKey) -> (usize, usize) {
+        self.by_span.get(&key).map_or((0, 0), |entry| (entry.count, entry.memory_bytes()))
     }
 
     /// Adds the records of a span, and counts those that are left out.
     pub fn add(&mut self, key: SpanKey, events: Vec<Event>, now_unix_nano: u64) -> LogCounts {
-        let since_unix_nano = self.by_span.get(&key).map_or(now_unix_nano, |it| it.since_unix_nano);
-        let mut known = self.take(key).unwrap_or_default();
-        let counts = unite(&mut known, events);
-        if !known.is_empty() {
-            self.len += known.len();
-            self.memory_bytes += memory_of(&known);
-            self.by_span.insert(key, Entry { events: known, since_unix_nano });
-        }
+        let (mut known, since_unix_nano) = match self.remove(key) {
+            Some(entry) => (events_in(&entry.fields), entry.since_unix_nano),
+            None => (Vec::new(), now_unix_nano),
+        };
+        let (counts, mut fields) = (unite(&mut known, events), Vec::new());
+        known.iter().for_each(|it| write_bytes_field(&mut fields, EVENTS_FIELD, &it.encode()));
+        self.insert(key, Entry { fields: fields.into(), count: known.len(), since_unix_nano });
         LogCounts { attached: 0, ..counts }
     }
 
-    /// Adds the encoded records of the spans that are `wanted`. Errors: the first fault of `encoded`.
+    /// Adds the encoded records of the spans that are `wanted`. Their events must have been checked. Errors:
+    /// the first other fault of `encoded`.
     pub fn add_encoded(
         &mut self,
         encoded: &[u8],
@@ -90,22 +105,42 @@ impl LogRecords {
         wanted: &dyn Fn(SpanKey) -> bool,
     ) -> Result<LogCounts, DecodeError> {
         let mut counts = LogCounts::default();
-        let mut add = |key, events| {
-            if wanted(key) {
-                counts += self.add(key, events, now_unix_nano);
+        let mut add = |key, fields: &[u8], count| {
+            if !wanted(key) {
+                return;
+            }
+            if count > EVENTS_PER_SPAN_MAX || self.has(key) {
+                counts += self.add(key, events_in(fields), now_unix_nano);
+            } else {
+                self.insert(
+                    key,
+                    Entry { fields: fields.into(), count, since_unix_nano: now_unix_nano },
+                );
             }
         };
-        walk_request(encoded, &mut Reader { events: Vec::new(), add: &mut add })?;
+        walk_request(encoded, &mut Reader { fields: Vec::new(), count: 0, add: &mut add })?;
         Ok(counts)
     }
 
     /// Removes the records of a span, and returns them.
     #[inline]
     pub fn take(&mut self, key: SpanKey) -> Option<Vec<Event>> {
-        let Entry { events, .. } = self.by_span.remove(&key)?;
-        self.len -= events.len();
-        self.memory_bytes -= memory_of(&events);
-        Some(events)
+        self.remove(key).map(|entry| events_in(&entry.fields))
+    }
+
+    fn insert(&mut self, key: SpanKey, entry: Entry) {
+        if entry.count > 0 {
+            self.len += entry.count;
+            self.memory_bytes += entry.memory_bytes();
+            self.by_span.insert(key, entry);
+        }
+    }
+
+    fn remove(&mut self, key: SpanKey) -> Option<Entry> {
+        let entry = self.by_span.remove(&key)?;
+        self.len -= entry.count;
+        self.memory_bytes -= entry.memory_bytes();
+        Some(entry)
     }
 
     /// Removes the records that have waited longest until `bytes` are freed, but only those that arrived by
@@ -119,7 +154,7 @@ impl LogRecords {
             if self.memory_bytes <= target {
                 break;
             }
-            self.take(key);
+            self.remove(key);
         }
         len - self.len
     }
@@ -127,35 +162,51 @@ impl LogRecords {
     /// Encodes the records of the spans `keys`.
     pub fn encode(&self, keys: &[SpanKey]) -> Vec<u8> {
         let mut encoded = Vec::new();
-        for &key in keys {
-            let events: Vec<Vec<u8>> = self.get(key).iter().map(Event::encode).collect();
-            write_span_records(&mut encoded, key, &events);
+        for (key, entry) in keys.iter().filter_map(|key| self.by_span.get_key_value(key)) {
+            write_span(&mut encoded, *key, &entry.fields);
         }
         encoded
     }
 }
 
-fn memory_of(events: &[Event]) -> usize {
-    ENTRY_BYTES + events.iter().map(Event::memory_bytes).sum::<usize>()
+/// Parses the events in `fields`. They were checked when their request arrived.
+fn events_in(fields: &[u8]) -> Vec<Event> {
+    let mut fields = Fields::new(fields);
+    let messages = std::iter::from_fn(|| fields.next_field().ok()??.1.bytes().ok());
+    messages.filter_map(|message| Event::parse(message).ok()).collect()
 }
 
 /// Appends the encoded records of one span to `out`. `events` are OTLP `Span.Event` messages.
-pub fn write_span_records(out: &mut Vec<u8>, (trace, span_id): SpanKey, events: &[Vec<u8>]) {
-    let mut message = Vec::new();
-    write_bytes_field(&mut message, 1, &trace.0);
-    write_bytes_field(&mut message, 2, &span_id.to_be_bytes());
-    events.iter().for_each(|event| write_bytes_field(&mut message, 11, event));
-    // The span lies in a `ScopeSpans`, and that in a `ResourceSpans`, each time as field 2.
-    for _ in 0..2 {
-        let inner = std::mem::take(&mut message);
-        write_bytes_field(&mut message, 2, &inner);
+pub fn write_span_records(out: &mut Vec<u8>, key: SpanKey, events: &[Vec<u8>]) {
+    let mut fields = Vec::with_capacity(events.iter().map(|it| field_bytes(it.len())).sum());
+    events.iter().for_each(|event| write_bytes_field(&mut fields, EVENTS_FIELD, event));
+    write_span(out, key, &fields);
+}
+
+fn write_span(out: &mut Vec<u8>, (trace, span_id): SpanKey, fields: &[u8]) {
+    let span_id = span_id.to_be_bytes();
+    let span = field_bytes(trace.0.len()) + field_bytes(span_id.len()) + fields.len();
+    // The span lies in a `ScopeSpans`, that in a `ResourceSpans`, and that in the request.
+    for (number, bytes) in [(1, field_bytes(field_bytes(span))), (2, field_bytes(span)), (2, span)]
+    {
+        out.push(number << 3 | 2);
+        write_varint(out, bytes as u64);
     }
-    write_bytes_field(out, 1, &message);
+    write_bytes_field(out, 1, &trace.0);
+    write_bytes_field(out, 2, &span_id);
+    out.extend_from_slice(fields);
+}
+
+/// Returns the size of a field whose number is below 16, and whose value has `bytes`.
+fn field_bytes(bytes: usize) -> usize {
+    2 + bytes.max(1).ilog2() as usize / 7 + bytes
 }
 
 struct Reader<'a> {
-    events: Vec<Event>,
-    add: &'a mut dyn FnMut(SpanKey, Vec<Event>),
+    /// The events of the open span, and their number.
+    fields: Vec<u8>,
+    count: usize,
+    add: &'a mut dyn FnMut(SpanKey, &[u8], usize),
 }
 
 impl Visitor for Reader<'_> {
@@ -176,7 +227,9 @@ impl Visitor for Reader<'_> {
     }
 
     fn event(&mut self, message: &[u8]) -> Result<(), WireError> {
-        Event::parse(message).map(|event| self.events.push(event))
+        write_bytes_field(&mut self.fields, EVENTS_FIELD, message);
+        self.count += 1;
+        Ok(())
     }
 
     fn link(&mut self, _: &[u8]) -> Result<(), WireError> {
@@ -184,7 +237,8 @@ impl Visitor for Reader<'_> {
     }
 
     fn span(&mut self, fields: &SpanFields<'_>) {
-        (self.add)(fields.key(), std::mem::take(&mut self.events));
+        (self.add)(fields.key(), &self.fields, std::mem::take(&mut self.count));
+        self.fields.clear();
     }
 
     fn reject(&mut self, error: DecodeError) -> Result<(), DecodeError> {

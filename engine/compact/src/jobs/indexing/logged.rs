@@ -62,7 +62,7 @@ impl Logged {
     pub(super) fn add_to(&self, builder: &mut SpanBuilder, trace: u128) {
         let trace = TraceId(trace.to_be_bytes());
         for &key in self.keys.range((trace, i64::MIN)..=(trace, i64::MAX)) {
-            builder.add_span_records(key, self.records.get(key).to_vec());
+            builder.add_span_records(key, self.records.get(key));
         }
     }
 }
