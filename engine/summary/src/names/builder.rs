@@ -5,7 +5,11 @@ use skein_base::error::{Error, Result};
 use skein_catalog::segment::{Section, SegmentWriter};
 use skein_eval::{Frame, vector::Vector};
 use skein_source::SourceRef;
-use skein_spans::{schema::Column, value::Value};
+use skein_spans::{
+    pool::{Pool, utf8},
+    schema::Column,
+    value::Value,
+};
 use skein_traceql::FieldRef;
 
 use super::{
@@ -201,7 +205,7 @@ enum Plain {
 /// The distinct values of one field.
 #[derive(Debug, Default)]
 struct Values {
-    texts: HashSet<Box<str>>,
+    texts: Pool,
     others: HashSet<Plain>,
     bytes: usize,
     /// True if there are too many values or too long ones. Then none are kept.
@@ -225,7 +229,8 @@ impl Values {
         let (is_new, text_bytes) = match value {
             _ if self.is_unlisted => return,
             Scalar::Text(text) => {
-                (!self.texts.contains(text) && self.texts.insert(text.into()), text.len())
+                let known = self.texts.len();
+                (self.texts.intern(text.as_bytes()) as usize == known, text.len())
             }
             Scalar::Int(number) => (self.others.insert(Plain::Int(number)), NUMBER_BYTES),
             Scalar::Float(number) => {
@@ -253,7 +258,7 @@ impl Values {
 
     /// Returns the field of a section whose only slot has these values.
     fn into_field(self) -> Field {
-        let texts = self.texts.iter().map(|text| Value::from(&**text));
+        let texts = (0..self.texts.len() as u32).map(|at| Value::from(&*utf8(self.texts.get(at))));
         let others = self.others.iter().map(|value| match *value {
             Plain::Int(number) => Value::Int(number),
             Plain::FloatBits(bits) => Value::Float(f64::from_bits(bits)),
