@@ -8,7 +8,7 @@
 //! | three quarters in all head blocks of one tenant | pushes of this tenant wait |
 //! | all | all pushes wait, and after a second the largest head blocks are cut; a replay writes early blocks |
 //!
-//! Log records that wait for their spans may take another quarter.
+//! Log records that wait for their spans may take another third.
 //!
 //! [`bounds`](crate::bounds) and [`replay`](crate::replay) apply these rules.
 
@@ -50,7 +50,7 @@ impl LiveMemory {
             growing: Budget::new(bytes_max / 2),
             delayed: Budget::new(bytes_max / 4),
             encoding: Budget::new(bytes_max / 4),
-            log_records: Budget::new(bytes_max / 4),
+            log_records: Budget::new(bytes_max / 3),
         }
     }
 

@@ -276,7 +276,7 @@ fn a_flood_of_records_holds_up_neither_spans_nor_other_tenants_and_expires() {
         |tenant, number| post_logs(client, tenant, logs(&[warning(&span_of(number), &body)]));
     let accepted =
         (0..limit / 100_000).find(|&it| post(TENANT, it).unwrap().status != 200).unwrap();
-    assert!((limit / 10..=limit / 8).contains(&(accepted * 100_000)), "{accepted} of {limit}");
+    assert!((limit / 5..=limit / 4).contains(&(accepted * 100_000)), "{accepted} of {limit}");
     let refusal = post(TENANT, accepted).unwrap();
     assert_eq!((refusal.status, refusal.header("retry-after")), (429, "5"), "{}", refusal.text());
     assert_eq!(post("other", 1).unwrap().status, 200);

@@ -236,6 +236,34 @@ impl AttributeTable {
         self.rest.append(row, |out| out.extend_from_slice(fields));
     }
 
+    /// Gives the newest row, `to`, the attributes of row `from` in a chunk that this table has frozen.
+    pub(super) fn copy_row(&mut self, to: u32, chunk: &AttributeChunk, from: u32) {
+        for column in chunk.columns_at(from) {
+            let Ok(at) = column.rows.binary_search(&from) else { continue };
+            let growing = &mut self.columns[column.id as usize];
+            match (&column.values, &mut growing.values) {
+                (Values::Coded(codes), Values::Coded(own)) => {
+                    growing.rows.push(to);
+                    own.push(codes[at]);
+                }
+                (Values::Coded(codes), _) => {
+                    let text = growing.pool.get(codes[at]).to_vec();
+                    growing.push_text(to, &text);
+                }
+                (Values::Text { ends, bytes }, _) => {
+                    let start = at.checked_sub(1).map_or(0, |before| ends[before] as usize);
+                    growing.push_text(to, &bytes[start..ends[at] as usize]);
+                }
+                (Values::Int(values), _) => growing.push_int(to, values[at]),
+                (Values::Double(values), _) => growing.push_double(to, values[at]),
+                (Values::Bool(values), _) => growing.push_bool(to, values[at]),
+            }
+        }
+        if let Ok(at) = chunk.rest.rows.binary_search(&from) {
+            self.push_rest_fields(to, chunk.rest.get(at));
+        }
+    }
+
     fn push_rest(&mut self, row: u32, message: &[u8]) {
         self.rest.append(row, |out| write_bytes_field(out, 1, message));
     }
@@ -271,7 +299,8 @@ impl AttributeTable {
     fn find_key(&mut self, name: &[u8], keys_max: usize) -> Option<u32> {
         let hash = self.hasher.hash_one(name);
         let keys = &self.keys;
-        if let Some(&at) = self.by_name.find(hash, |&at| keys[at as usize].name.as_bytes() == name)
+        if let Some(&at) =
+            self.by_name.find(hash, |&at| is_same(keys[at as usize].name.as_bytes(), name))
         {
             return Some(at);
         }

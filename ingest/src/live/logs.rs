@@ -1,7 +1,8 @@
 //! The log records that wait in head blocks, and their share of memory.
 //!
-//! They have a budget of their own, so they never make spans wait. A tenant may use only as much of it as
-//! stays free. So one tenant gets at most half, and there is always room for another one.
+//! They have a budget of their own, so they never make spans wait. A tenant may use three times as much of it as
+//! stays free, so there is always room for another one. Behind a tail sampler that keeps a tenth, a tenant's
+//! records take about half as much memory as its spans.
 
 use std::time::Duration;
 
@@ -93,10 +94,10 @@ impl TenantLive {
         let (budget, mut state) = (&self.memory.log_records, self.state.lock());
         let has_room = |state: &mut State| {
             let free = budget.limit().saturating_sub(budget.used());
-            // Otherwise a request above half of the budget could never pass.
+            // Otherwise a request above a tenant's share could never pass.
             match state.log_memory_bytes() {
                 0 => free > 0,
-                own => own + bytes <= free,
+                own => own + bytes <= 3 * free.saturating_sub(bytes),
             }
         };
         if !has_room(&mut state)

@@ -5,20 +5,18 @@
 //! copy of the span with all its events, and [`tree`](crate::tree) drops the older copy. In the same way, a
 //! snapshot unites the logged events of a span's copies when traces are merged.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use arrow::array::StringArray;
 use hashbrown::{HashMap, HashSet};
 
 use super::{LogCounts, LogRecords, MARK, RECORD_TIME, SpanKey, merge::SpanEvents, unite};
 use crate::{
     TraceId,
-    attributes::{AttributeChunk, AttributeTable},
+    attributes::AttributeChunk,
     builder::{ODD_PARENT_IS_ZERO, ODD_STATUS_IS_EMPTY, SpanBuilder, SpanFields},
-    columns::{AttributeColumn, BytesColumn},
+    columns::BytesColumn,
     content::{SpanContent, rare_at},
     event::{Event, key_value},
-    gather::any_value,
     otlp::{
         decode::DecodeError,
         wire::{Field, Fields, WireError, key_values},
@@ -123,7 +121,10 @@ impl SpanBuilder {
     /// its copies. `set` has all spans of this builder. Returns true if there was such a span.
     pub(crate) fn append_enriched_copies(&mut self, set: &SpanSet) -> bool {
         let spans = self.len();
-        for (key, rows) in self.rows_to_compare(set) {
+        let mut found = Vec::from_iter(self.rows_to_compare(set));
+        // In the order of rows, the columns are read from start to end.
+        found.sort_unstable_by_key(|(_, rows)| rows[0]);
+        for (key, rows) in found {
             let records = self.logs.waiting.take(key);
             if records.is_some() || rows.len() > 1 {
                 self.enrich(set, &rows, records.unwrap_or_default());
@@ -133,9 +134,9 @@ impl SpanBuilder {
     }
 
     /// Returns the rows of the spans that have waiting records, or logged events in a new chunk.
-    fn rows_to_compare(&mut self, set: &SpanSet) -> BTreeMap<SpanKey, Vec<RowRef>> {
+    fn rows_to_compare(&mut self, set: &SpanSet) -> HashMap<SpanKey, Vec<RowRef>> {
         let new = &set.chunks[std::mem::replace(&mut self.logs.chunks_seen, set.chunks.len())..];
-        let (mut keys, mut found) = (HashSet::<(u32, i64)>::new(), BTreeMap::<_, Vec<_>>::new());
+        let (mut keys, mut found) = (HashSet::<(u32, i64)>::new(), HashMap::<_, Vec<_>>::new());
         if std::mem::take(&mut self.logs.has_new_records) || !new.is_empty() {
             let numbered = |(trace, span_id)| Some((self.traces.find(trace)?, span_id));
             keys.extend(self.logs.waiting.keys().filter_map(numbered));
@@ -215,7 +216,7 @@ impl SpanBuilder {
         let (chunk, at) = (&*set.chunks[chunk as usize], row as usize);
         self.begin_span();
         let to = self.next_row();
-        copy_attributes(&mut self.attributes, to, &set.attributes, &chunk.attributes, row);
+        self.attributes.copy_row(to, &chunk.attributes, row);
         let old_bytes = old.iter().map(Event::wire_bytes).sum();
         let wire_bytes =
             (chunk.wire_bytes[at] as usize).saturating_sub(old_bytes) + self.push_events(new);
@@ -298,27 +299,4 @@ fn logged_events<'a>(set: &'a SpanSet, chunk: &'a SpanChunk) -> impl Iterator<It
     let in_rest = (0..if may_be_in_rest { rest.rows.len() } else { 0 })
         .filter(move |&at| key_values(rest.get(at), 1).any(|pair| is_mark(pair.key)));
     marks.flat_map(|column| column.rows.iter().copied()).chain(in_rest.map(|at| rest.rows[at]))
-}
-
-/// Gives row `to` of `table` the attributes that `chunk` has in row `from`.
-fn copy_attributes(
-    table: &mut AttributeTable,
-    to: u32,
-    columns: &[(AttributeColumn, Arc<StringArray>)],
-    chunk: &AttributeChunk,
-    from: u32,
-) {
-    let mut message = Vec::new();
-    for column in chunk.columns_at(from) {
-        if let Ok(at) = column.rows.binary_search(&from) {
-            let (attribute, strings) = &columns[column.id as usize];
-            let value = any_value(column, at, strings);
-            // This cannot fail: the message was encoded just now.
-            _ = table.push(to, key_value(&mut message, attribute.key.as_bytes(), &value));
-        }
-    }
-    let rest = bytes_of(&chunk.rest, from);
-    if !rest.is_empty() {
-        table.push_rest_fields(to, rest);
-    }
 }
