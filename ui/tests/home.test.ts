@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Incident } from "../app/ask/analysis.ts";
 import { codeOf } from "../app/ask/errors.ts";
-import { latestPart, zoomed } from "../app/ask/volume.ts";
-import { markedOf, planOf, statements, trimmed } from "../app/home/data.ts";
+import { elapsed, latestPart, narrowed, zoomed } from "../app/ask/volume.ts";
+import { markedOf, planOf, secondsOf, statements, trimmed } from "../app/home/data.ts";
 import {
   differenceText,
   figuresText,
@@ -171,4 +171,17 @@ test("an error without a message has its status code, and leads to the spans wit
     failureQuery({ service: "a", message: "", code, spans: 1 }),
     '{ status = error && resource.service.name = "a" && (span.http.status_code = 503 || span.http.status_code = "503") }',
   );
+});
+
+test("a rate is divided by the time that has spans, and a zoom does not end in the future", () => {
+  const [shown, now] = [minutes(35, 37), 36 * MINUTE + 5000];
+  const filled = narrowed(shown, 35 * MINUTE + 43_000, 36 * MINUTE + 3000);
+  const plan = planOf(shown, 400, [], now);
+  assert.equal(secondsOf({ ...plan, filled }, now), 20);
+  assert.equal(secondsOf({ ...plan, range: minutes(0, 60), filled }, LATER), 20);
+  assert.equal(secondsOf({ ...plan, range: minutes(36, 37), filled }, now), 3);
+  assert.equal(secondsOf({ ...plan, filled: narrowed(shown) }, now), 65, "too many spans to scan");
+  assert.equal(narrowed(shown, now, now + 30), shown, "a single trace");
+  assert.deepEqual(elapsed(shown, now, filled), { from: filled.from, to: now });
+  assert.equal(elapsed(shown, LATER, filled), shown);
 });

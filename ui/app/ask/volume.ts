@@ -2,7 +2,7 @@
 
 import { type Range, wholeSteps } from "../time.ts";
 import { sql } from "./api.ts";
-import { text, within } from "./sql.ts";
+import { text, time, within } from "./sql.ts";
 
 export const MINUTE_MS = 60_000;
 /** A longer range is first counted in steps of several minutes. */
@@ -58,4 +58,40 @@ export function latestPart({ shown, spans, steps }: Volume, spansMax: number): R
   const length = Math.ceil(((last.to - last.from) * spansMax) / most);
   const from = Math.max(shown.from, steps.length === 1 ? last.from : last.to - length);
   return { from, to: Math.min(shown.to, from + length) };
+}
+
+/** Spans within a shorter time are a single burst, such as one trace, and have no rate of their own. */
+const FILLED_MIN_MS = 5000;
+
+/**
+ * Returns the time from the first to the last span in `range`. Steps are whole minutes, so the first and the last one
+ * are scanned, unless they have over `spansMax` spans.
+ */
+export async function filledPart({ steps }: Volume, range: Range, spansMax: number, signal: AbortSignal) {
+  if (steps.length === 0) return range;
+  const edge = async (aggregate: "min" | "max", step: Volume["steps"][number]) => {
+    if (step.spans > spansMax) return undefined;
+    const { from, to } = overlap(step, range);
+    const where = `start_time >= ${time(from)} AND start_time < ${time(to)}`;
+    const [row] = await sql(`SELECT ${aggregate}(start_time) AS edge FROM spans WHERE ${where}`, signal);
+    return typeof row?.edge === "number" ? row.edge : undefined;
+  };
+  const [first, last] = [steps[0], steps[steps.length - 1]];
+  const [from, to] = await Promise.all([edge("min", first), edge("max", last)]);
+  return narrowed({ from: first.from, to: last.to }, from, to);
+}
+
+/** Narrows whole steps to their first and last span, where these are known. */
+export function narrowed(steps: Range, from = steps.from, to = steps.to): Range {
+  return to - from < FILLED_MIN_MS ? steps : { from, to };
+}
+
+export function overlap(a: Range, b: Range): Range {
+  return { from: Math.max(a.from, b.from), to: Math.min(a.to, b.to) };
+}
+
+/** The zoomed time as a view names it. A minute that is still running ends now, and the start is then as exact. */
+export function elapsed(shown: Range, now: number, filled = shown): Range {
+  const { from } = overlap(shown, filled);
+  return from < now && now < shown.to ? { from, to: now } : shown;
 }

@@ -2,17 +2,12 @@
 
 import type { Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
-import { count, duration, markText, percent, type Range, timeMarks } from "../time.ts";
-import type { Service, Table } from "./data.ts";
+import { count, duration, markText, percent, timeMarks } from "../time.ts";
+import { type Service, secondsOf, type Table } from "./data.ts";
 import { type Measure, measureOf, originText } from "./incident.ts";
 import { rate } from "./names.ts";
 
 const MARKS = 5;
-
-/** The seconds of a range that have passed. */
-export function secondsOf({ from, to }: Range): number {
-  return Math.max(1, (Math.min(to, Date.now()) - from) / 1000);
-}
 
 export function Charts({ table, incidents, utc }: { table: Table; incidents: Incident[]; utc: boolean }) {
   const { services, stepMs } = table;
@@ -61,7 +56,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   const receivers = services.length === 1 ? "to 1 service" : `to ${count(services.length)} services`;
   return (
     <section class="card charts" aria-label="All services">
-      {chart("Requests", rate(requests / secondsOf(table.range)), receivers, {
+      {chart("Requests", rate(requests / secondsOf(table)), receivers, {
         values: calls.map((calls) => (1000 * calls) / stepMs),
         show: rate,
       })}

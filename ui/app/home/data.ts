@@ -5,7 +5,7 @@ import { type Changes, changes, type Incident } from "../ask/analysis.ts";
 import { problemText, type QueryName, type Row, sql } from "../ask/api.ts";
 import { sketchOf, text, time, weighted } from "../ask/sql.ts";
 import { oneOf, quote } from "../ask/traceql.ts";
-import { latestPart, MINUTE_MS, series, volume } from "../ask/volume.ts";
+import { filledPart, latestPart, MINUTE_MS, overlap, series, type Volume, volume } from "../ask/volume.ts";
 import { ARRIVAL_MS, range as parseRange, type Range, stepOf, wholeSteps } from "../time.ts";
 import { critical, errors, type Failure, type SlowTrace, slowest } from "./lists.ts";
 
@@ -48,6 +48,8 @@ export interface Plan {
   unmarked: string[];
   /** The time of the totals. */
   range: Range;
+  /** The time from the first to the last span, if it is known. */
+  filled?: Range;
   /** The whole steps of the lines. */
   grid: Range;
   stepMs: number;
@@ -114,6 +116,18 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
     stepMs,
     isExact,
   };
+}
+
+/** The divisor of a plan's rates: the seconds of its range that have spans. */
+export function secondsOf({ range, filled = range }: Plan, now = Date.now()): number {
+  const { from, to } = overlap(range, filled);
+  // A sender's clock can be ahead.
+  return Math.max(1, ((from < now ? Math.min(to, now) : to) - from) / 1000);
+}
+
+/** Adds the time that has spans to a plan. */
+export async function withFilled(plan: Plan, counted: Volume, signal: AbortSignal): Promise<Plan> {
+  return { ...plan, filled: await filledPart(counted, plan.range, READ_MAX / 2, signal) };
 }
 
 /** The first and the last step of an incident. */
@@ -291,7 +305,8 @@ export async function askAll(
     slowest(part, signal).then((slow) => show({ slow }), ignore);
     errors(part, signal).then((failed) => show({ failed }), ignore);
   }
-  const whole = { ...plan, services: await asking, silentFrom };
+  const [measured, rows] = await Promise.all([withFilled(plan, counted, signal), asking]);
+  const whole = { ...measured, services: rows, silentFrom };
   const table = isWhole || counted.shown === asked ? whole : trimmed(whole);
   const newest = table.services.length === 0 ? await latest(signal) : undefined;
   show({ table, part: plan.isExact ? undefined : part, latest: newest, problem: "" });

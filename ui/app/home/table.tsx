@@ -7,8 +7,7 @@ import { type Column, Table } from "../parts/table.tsx";
 import { usePlace } from "../place.ts";
 import { duration, mark, percent } from "../time.ts";
 import { go, print } from "../url.ts";
-import { secondsOf } from "./charts.tsx";
-import { type Table as Figures, markedOf, type Service } from "./data.ts";
+import { type Table as Figures, markedOf, type Service, secondsOf } from "./data.ts";
 import { isShared } from "./incident.ts";
 import { isFailing, number, rateUnit } from "./names.ts";
 
@@ -31,7 +30,7 @@ export function Services({ table, incidents, paths }: ServicesProps) {
     return at < 0 ? incidents.length : at;
   };
   const services = [...table.services].sort((a, b) => rank(a) - rank(b));
-  const seconds = secondsOf(table.range);
+  const seconds = secondsOf(table);
   const known = services.flatMap(({ p50, p99 }) => [p50, p99]).filter((nanos) => nanos > 0);
   const [low, high] = [Math.min(...known) / 1.3, Math.max(...known) * 1.3];
   const x = (nanos: number) => (100 * Math.log(Math.max(nanos, low) / low)) / Math.log(high / low);

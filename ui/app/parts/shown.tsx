@@ -1,7 +1,7 @@
 // Views zoom to the minutes that have spans: of the last hour, a new server has seen only a few.
 
 import { useLayoutEffect, useState } from "preact/hooks";
-import { volume } from "../ask/volume.ts";
+import { elapsed, volume } from "../ask/volume.ts";
 import { adjust, usePlace } from "../place.ts";
 import { period, type Range } from "../time.ts";
 
@@ -27,13 +27,13 @@ export function useShown(asked: Range): Range | null {
 }
 
 /** Says that a view shows only a part of its time range, and offers the whole. */
-export function Zoomed({ asked, shown }: { asked: Range; shown: Range | null }) {
+export function Zoomed({ asked, shown, filled }: { asked: Range; shown: Range | null; filled?: Range }) {
   const { tz, whole } = usePlace().params;
   const isZoomed = shown && shown.to - shown.from < asked.to - asked.from && shown.from >= asked.from;
   if (!whole && !isZoomed) return null;
   return (
     <span class="zoomed quiet">
-      {isZoomed && `Only ${period(shown, tz === "utc")} has spans. `}
+      {isZoomed && `Only ${period(elapsed(shown, Date.now(), filled), tz === "utc")} has spans. `}
       <button class="link" type="button" onClick={() => adjust({ whole: whole ? "" : "1" })}>
         {whole ? "Zoom to data" : "Show full time range"}
       </button>

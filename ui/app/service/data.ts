@@ -46,6 +46,7 @@ export function isGroupable(by: string): boolean {
 export function scopedPlan({ plan, part }: Source, scope: Scope): Plan {
   return {
     ...(plan.isExact || ROLLUP_COLUMNS.has(scope.by) ? plan : planOf(part, 0, plan.unmarked, Date.now())),
+    filled: plan.filled,
     scope,
   };
 }

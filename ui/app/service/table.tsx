@@ -1,7 +1,6 @@
 // Request rate, errors and duration of a service's groups as a table.
 
-import { secondsOf } from "../home/charts.tsx";
-import type { Totals } from "../home/data.ts";
+import { secondsOf, type Totals } from "../home/data.ts";
 import { isFailing, rate } from "../home/names.ts";
 import { Name } from "../parts/name.tsx";
 import { type Column, Table } from "../parts/table.tsx";
@@ -43,7 +42,7 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
       ),
     },
     figure("requests", "Requests", ({ calls }) => Math.round(calls), count),
-    figure("rate", "Rate", ({ calls }) => calls / secondsOf(plan.range), rate),
+    figure("rate", "Rate", ({ calls }) => calls / secondsOf(plan), rate),
     {
       ...figure("errors", "Errors", ({ errors, calls }) => errors / calls, percent),
       tone: (row) => (isFailing(row) ? "errors" : ""),

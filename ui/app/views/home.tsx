@@ -86,7 +86,7 @@ export function Home() {
       {notice}
       <Firing range={within} />
       <Changes answer={shown.changes} problem={shown.changesProblem} silentFrom={table.silentFrom} utc={utc}>
-        <Zoomed asked={within} shown={table.range} />
+        <Zoomed asked={within} shown={table.range} filled={table.filled} />
       </Changes>
       <Charts table={table} incidents={incidents} utc={utc} />
       <div class="columns">

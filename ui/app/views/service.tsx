@@ -4,7 +4,7 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import { changes, type Incident } from "../ask/analysis.ts";
 import { quote } from "../ask/traceql.ts";
 import { Changes } from "../home/changes.tsx";
-import { overviewRange, planFor } from "../home/data.ts";
+import { overviewRange, planFor, withFilled } from "../home/data.ts";
 import { LoadStatus, useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
 import { Zoomed } from "../parts/shown.tsx";
@@ -33,7 +33,13 @@ function Service({ service }: { service: string }) {
   useEffect(() => {
     document.title = `Service ${service} · Skein`;
   }, []);
-  const planned = useLoad((signal) => planFor(within, Boolean(whole), signal), [within, whole]);
+  const planned = useLoad(
+    async (signal) => {
+      const source = await planFor(within, Boolean(whole), signal);
+      return { ...source, plan: await withFilled(source.plan, source.counted, signal) };
+    },
+    [within, whole],
+  );
   const changed = useLoad((signal) => changes(within, signal, service), [within]);
   const source = planned.data;
   const releases = changed.data?.releases?.filter((release) => release.service === service) ?? [];
@@ -45,7 +51,7 @@ function Service({ service }: { service: string }) {
         <h1>
           <Name text={service} />
         </h1>
-        <Zoomed asked={within} shown={source?.plan.range ?? null} />
+        <Zoomed asked={within} shown={source?.plan.range ?? null} filled={source?.plan.filled} />
         <span class="grow" />
         <a class="btn" href={search("")}>
           Search spans
