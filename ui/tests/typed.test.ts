@@ -13,17 +13,37 @@ test("TraceQL stays as it is, and a condition gets its braces", () => {
   }
   for (const [typed, condition] of [
     ["status = error", "status = error"],
-    ["duration>1s && kind = server", "duration>1s && kind = server"],
+    ["duration>1s && kind = server", "duration > 1s && kind = server"],
     ['span.a =~ "b.*"', 'span.a =~ "b.*"'],
     ["resource.service.name = cart", 'resource.service.name = "cart"'],
     ["name = GET /cart", 'name = "GET /cart"'],
     ['http.route="/a b"', '.http.route = "/a b"'],
     ["http.status_code=500", '(.http.status_code = 500 || .http.status_code = "500")'],
     ["exception.type=KeyError", 'event.exception.type = "KeyError"'],
-    ["span.cost = 5 && span.n > 1", "span.cost = 5 && span.n > 1"],
+    ["span.cost = 5 && span.n > 1", '(span.cost = 5 || span.cost = "5") && span.n > 1'],
     ["log.severity_text=WARN", 'event.log.severity_text = "WARN"'],
     ["event:name = exception", 'event:name = "exception"'],
     ["span:status = error", "span:status = error"],
+  ]) {
+    assert.equal(asQuery(typed), `{ ${condition} }`);
+  }
+});
+
+test("any key=value pairs become conditions", () => {
+  for (const separator of [" ", " && ", "&&", " and ", " AND ", ", "]) {
+    const query = asQuery(`status=error${separator}service=payments`);
+    assert.equal(query, '{ status = error && resource.service.name = "payments" }');
+  }
+  for (const [typed, condition] of [
+    ["currency=CHF", '.currency = "CHF"'],
+    ["currency != CHF items>3 duration<=1.5s", '.currency != "CHF" && .items > 3 && duration <= 1.5s'],
+    ["name=GET /cart kind=SERVER", 'name = "GET /cart" && kind = server'],
+    ['note="a and b=c" city==Orly', '.note = "a and b=c" && .city = "Orly"'],
+    ["code!=200", '(.code != 200 || .code != "200")'],
+    ["a=x or b=~y.*", '.a = "x" || .b =~ "y.*"'],
+    ["url=http://a/b?c=d", '.url = "http://a/b?c=d"'],
+    ["user != nil && span.a > span.b", ".user != nil && span.a > span.b"],
+    ["(span.a = 1 || span.b = 2) && span.c > 1 + 2", "(span.a = 1 || span.b = 2) && span.c > 1 + 2"],
   ]) {
     assert.equal(asQuery(typed), `{ ${condition} }`);
   }
@@ -33,8 +53,11 @@ test("anything else is a text, whatever characters it has", () => {
   const texts = [
     "KeyError",
     "status 500",
-    "id=3",
-    "username=bob",
+    '"id=3"',
+    "a=1&b=2",
+    "List<String>",
+    "x => y",
+    "WHERE id=3",
     "https://a.example/b?c=d",
     '{"error": 1}',
     "f(x)",

@@ -43,5 +43,10 @@ export function searchOf(query: string): string {
 /** Matches a value whose type is unknown, because SQL's `attr()` returned it as a string. */
 export function equalsUntyped(field: string, value: string): string {
   const asString = `${field} = ${quote(value)}`;
-  return /^(-?\d{1,18}(\.\d+)?|true|false)$/.test(value) ? `(${field} = ${value} || ${asString})` : asString;
+  return isAmbiguous(value) ? `(${field} = ${value} || ${asString})` : asString;
+}
+
+/** Returns true if a value could be stored as a number or a boolean, and also as a string. */
+export function isAmbiguous(value: string): boolean {
+  return /^(-?\d{1,18}(\.\d+)?|true|false)$/.test(value);
 }

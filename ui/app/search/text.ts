@@ -1,13 +1,26 @@
-// Turns what people type into TraceQL: a condition without braces, `key=value`, or a text to look for.
+// Turns what people type into TraceQL: a condition without braces, `key=value` pairs, or a text to look for.
 
-import { attribute, containing, equalsUntyped } from "../ask/traceql.ts";
+import { attribute, containing, isAmbiguous, quote } from "../ask/traceql.ts";
 
 /** A query begins with a filter, an aggregate or a comment. `{"error": …` is a piece of a message. */
 const TRACEQL = /^[\s(]*(\{(?!\s*["'][^"']*["']\s*:)|(count|avg|min|max|sum|by|select)\(.*\{|\/[/*].*\{)/s;
 const FIELD =
   /(?:(?:span|resource|event|link|instrumentation|trace)[.:]|\.)[^\s=!<>]+|name|status|statusMessage|kind|duration|traceDuration|rootName|rootServiceName/;
 const CONDITION = new RegExp(`^\\(*(${FIELD.source})\\s*(=|!=|!~|<|>)`);
-const PAIR = /^([\w.:-]+)\s*=\s*("[^"]*"|[^\s"~=&|][^"=&|]*)$/;
+const WHOLE_FIELD = new RegExp(`^(${FIELD.source})$`);
+const ENUM_FIELD = /^(span:)?(status|kind)$/;
+const DURATION_FIELD = /^((span:|trace:)?duration|traceDuration|event:timeSinceStart)$/;
+/** Values that TraceQL must not read as strings. */
+const OPERAND = /^(nil|(span|resource)\.[\w.]+)$/;
+const KEY = /[A-Za-z_.][\w.:-]*/.source;
+const OPERATOR = /[=!]~|[=!<>]=|[=<>]/.source;
+/** A value without quotes may have spaces, as in `name = GET /cart`. It ends before the next pair. */
+const VALUE = /"(?:[^"\\]|\\.)*"|[^\s"~=<>&|][^"&|]*?/.source;
+const SEPARATOR = String.raw`\s*(?:&&|\|\|)\s*|\s+(?:and|or)\s+|,?\s+`;
+const PAIR = new RegExp(
+  String.raw`^(${KEY})\s*(${OPERATOR})\s*(${VALUE})($|(?:${SEPARATOR})(?=${KEY}\s*(?:${OPERATOR})))`,
+  "i",
+);
 /** Attributes that only events have. */
 const EVENT_KEY = /^(exception\.|log\.(body|severity_number|severity_text)$)/;
 
@@ -37,14 +50,37 @@ export function isTraceql(typed: string): boolean {
 /** Returns the TraceQL for a query or a condition, and undefined for a text to look for. */
 export function asQuery(typed: string): string | undefined {
   if (isTraceql(typed)) return typed;
-  const [, key, value] = PAIR.exec(typed) ?? [];
-  const isField = CONDITION.test(typed);
-  // `id=3` may be a piece of a URL, but attributes have dots in their names.
-  if (key && (key.includes(".") || (isField && /name$|message$/i.test(key)))) {
-    const field = isField ? key : attribute(EVENT_KEY.test(key) ? "event" : "", key);
-    return `{ ${equalsUntyped(field, unquoted(value))} }`;
+  const conditions = conditionsOf(typed.trim()) ?? (CONDITION.test(typed) ? typed : undefined);
+  return conditions && `{ ${conditions} }`;
+}
+
+/** Translates a list of `key=value` pairs. Returns undefined if any part is something else. */
+function conditionsOf(typed: string): string | undefined {
+  let [conditions, rest] = ["", typed];
+  for (;;) {
+    const [pair, key, operator, value, separator] = PAIR.exec(rest) ?? [];
+    const condition = pair && conditionOf(key, operator === "==" ? "=" : operator, value);
+    if (!condition) return undefined;
+    conditions += condition;
+    rest = rest.slice(pair.length);
+    if (!rest) return conditions;
+    conditions += /\||or/i.test(separator) ? " || " : " && ";
   }
-  return isField ? `{ ${typed} }` : undefined;
+}
+
+function conditionOf(key: string, operator: string, value: string): string | undefined {
+  const isField = WHOLE_FIELD.test(key);
+  const scope = EVENT_KEY.test(key) ? "event" : "";
+  const field = key === "service" ? "resource.service.name" : isField ? key : attribute(scope, key);
+  const term = (operand: string) => `${field} ${operator} ${operand}`;
+  const bare = unquoted(value);
+  if (ENUM_FIELD.test(key)) return term(bare.toLowerCase());
+  if (DURATION_FIELD.test(key) || OPERAND.test(value)) return term(value);
+  const string = value.startsWith('"') ? value : quote(value);
+  if (operator.endsWith("~")) return term(string);
+  // `List<String>` is a text.
+  if (/[<>]/.test(operator)) return /^(-?\.?\d[\w.µ]*|".*")$/.test(value) ? term(value) : undefined;
+  return isAmbiguous(bare) ? `(${term(bare)} || ${term(string)})` : term(string);
 }
 
 function unquoted(typed: string): string {
