@@ -8,6 +8,7 @@ import {
   differenceText,
   figuresText,
   impactText,
+  measuredText,
   measureOf,
   originText,
   stateOf,
@@ -184,4 +185,10 @@ test("a rate is divided by the time that has spans, and a zoom does not end in t
   assert.equal(narrowed(shown, now, now + 30), shown, "a single trace");
   assert.deepEqual(elapsed(shown, now, filled), { from: filled.from, to: now });
   assert.equal(elapsed(shown, LATER, filled), shown);
+});
+
+test("the figures of a pod's incident are labelled as those of all pods", () => {
+  const origin = { ...outage.origin, type: "pod", name: "s-1" } as const;
+  assert.equal(figuresText({ ...outage, origin }), "Errors, all pods: 85 % (was 1 %)");
+  assert.deepEqual([origin, outage.origin].map(measuredText), ["stock, all pods", "stock GET /stock"]);
 });

@@ -4,7 +4,7 @@ import type { Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
 import { count, duration, markText, percent, timeMarks } from "../time.ts";
 import { type Service, secondsOf, type Table } from "./data.ts";
-import { type Measure, measureOf, originText } from "./incident.ts";
+import { type Measure, measuredText, measureOf } from "./incident.ts";
 import { rate } from "./names.ts";
 
 const MARKS = 5;
@@ -51,7 +51,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   const incidentChart = (...kinds: Incident["kind"][]) => {
     const incident = incidents.find(({ kind }) => kinds.includes(kind));
     const measure = incident && measureOf(incident);
-    return measure && chart(measure.name, measure.show(incident.after), originText(incident.origin).join(" "), measure);
+    return measure && chart(measure.name, measure.show(incident.after), measuredText(incident.origin), measure);
   };
   const receivers = services.length === 1 ? "to 1 service" : `to ${count(services.length)} services`;
   return (

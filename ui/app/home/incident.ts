@@ -39,6 +39,17 @@ export function originText(origin: Origin): [string, string] {
   ];
 }
 
+/** Such as `all pods`, if the origin is a part of a service. An incident's figures cover the other parts too. */
+function extentOf({ type = "service" }: Origin): string {
+  return ["pod", "version", "node", "zone"].includes(type) ? `all ${type}s` : "";
+}
+
+/** Names the spans that an incident's figures and series measure. */
+export function measuredText(origin: Origin): string {
+  const extent = extentOf(origin);
+  return extent ? [origin.service, extent].filter(Boolean).join(", ") : originText(origin).join(" ");
+}
+
 /** The server's query for time that is lost between a caller and the origin. */
 const SLOW_PARENT = /^\{ (duration >= \w+) \} > (\{ .* \})$/;
 
@@ -55,7 +66,8 @@ function measureName({ kind, unit, origin, query }: Incident): string {
 export function figuresText(incident: Incident): string {
   const { kind, unit, before, after } = incident;
   const show = UNITS[unit];
-  const now = kind === "traffic" && after === 0 ? "No spans" : `${measureName(incident)}: ${show(after)}`;
+  const name = [measureName(incident), extentOf(incident.origin)].filter(Boolean).join(", ");
+  const now = kind === "traffic" && after === 0 ? "No spans" : `${name}: ${show(after)}`;
   return `${now} (was ${show(before)})`;
 }
 
