@@ -133,6 +133,26 @@ test("spans at the same time are counted as such", () => {
   assert.equal(headlineOf(spans, treeOf(spans)).groups[0].atOnce, 4);
 });
 
+test("calls to different targets, or of very different lengths, are not one group", () => {
+  const groups = (middle: number, ...targets: string[]) => {
+    const below = [
+      { name: "GET", start: 0, end: middle },
+      { name: "GET", start: middle, end: 440 },
+    ];
+    const spans = spansOf([{ name: "root", start: 0, end: 440, below }]);
+    const { groups } = headlineOf(spans, treeOf(spans), new Map(targets.map((target, at) => [at + 1, target])));
+    return groups.map(({ count, target, path }) => [count, target, path]);
+  };
+  const [[, , whole]] = groups(240);
+  const part = (length: number) => (Number(whole) / 440) * length;
+  assert.deepEqual(groups(240, "a", "a"), [[2, "a", whole]]);
+  assert.deepEqual(groups(240, "a", "b"), [
+    [1, "a", part(240)],
+    [1, "b", part(200)],
+  ]);
+  assert.deepEqual(groups(423), [[1, "", part(423)]]);
+});
+
 test("alike siblings are one row, errors are not folded away", () => {
   const below: Node[] = Array.from({ length: 20 }, (_, at) => ({
     name: "get",

@@ -117,6 +117,8 @@ test("one span beside many shows its number", () => {
   assert.equal(workText(402, 402 * 8.7e6, 1), "402 × 8.7 ms");
   assert.equal(workText(1, 7.6e6, 402), "1 × 7.6 ms");
   assert.equal(workText(1, 7.6e6, 1), "7.6 ms");
+  assert.equal(workText(2, 441e6, 2), "441 ms in 2 spans");
+  assert.equal(workText(2, 441e6, 1, 423e6), "441 ms in 2 spans");
   assert.equal(workText(0, 0, 3), "none");
 });
 

@@ -57,8 +57,17 @@ export function differing(pairs: Pair[], share: number): Pair[] {
 /**
  * The time of an operation in one trace, beside `others` spans of it in another trace. If either has several spans,
  * both show their number: "402 × 8.7 ms instead of 7.6 ms" would read as if each span had become slower.
+ * Equal numbers, and spans of which the `longest` dominates, show their sum: a mean would describe none of them.
  */
-export function workText(spans: number, nanos: number, others: number): string {
+export function workText(spans: number, nanos: number, others: number, longest = 0): string {
   if (spans === 0) return "none";
+  if (spans > 1 && (spans === others || isUneven(longest, nanos))) return `${duration(nanos)} in ${count(spans)} spans`;
   return Math.max(spans, others) > 1 ? `${count(spans)} × ${duration(nanos / spans)}` : duration(nanos);
+}
+
+const DOMINANT_SHARE = 0.8;
+
+/** Returns true if one span has nearly all of the time of its group. */
+export function isUneven(longest: number, sum: number): boolean {
+  return longest > DOMINANT_SHARE * sum;
 }

@@ -1,12 +1,15 @@
 // The sentence above a trace: where its time went.
 
+import { isUneven } from "./compare.ts";
 import { ERROR, type Spans } from "./spans.ts";
 import type { Tree } from "./tree.ts";
 
-/** Spans of one service and name. */
+/** Spans of one service, name and call target. */
 export interface Group {
   service: string;
   name: string;
+  /** Empty if the name says what is called, or if the target is unknown. */
+  target: string;
   count: number;
   /** Nanoseconds on the critical path. */
   path: number;
@@ -33,9 +36,12 @@ const GROUPS = 3;
 /** Spans that cover so much of their summed time count as one after another. */
 const SERIAL_SHARE = 0.9;
 
-export function headlineOf(spans: Spans, tree: Tree): Headline {
+export function headlineOf(spans: Spans, tree: Tree, targets = new Map<number, string>()): Headline {
   const names = spans.names.all.length;
-  const key = (span: number) => spans.service[span] * names + spans.name[span];
+  const numbers = new Map([...new Set(targets.values())].map((target, at) => [target, at + 1]));
+  const targetNumber = (span: number) => (targets.size > 0 && numbers.get(targets.get(span) ?? "")) || 0;
+  const key = (span: number) =>
+    (targetNumber(span) * spans.services.all.length + spans.service[span]) * names + spans.name[span];
   const sums = new Map<number, { path: number; span: number }>();
   let [errors, errorsOnPath] = [0, 0];
   for (let span = 0; span < spans.length; span++) {
@@ -54,19 +60,25 @@ export function headlineOf(spans: Spans, tree: Tree): Headline {
   }
   const largest = [...sums].sort(([, a], [, b]) => b.path - a.path || a.span - b.span).slice(0, GROUPS);
   const groups = largest.map(([of, { path, span }]): Group => {
-    const members: number[] = [];
-    for (let at = 0; at < spans.length; at++) if (key(at) === of) members.push(at);
+    const alike: number[] = [];
+    for (let at = 0; at < spans.length; at++) if (key(at) === of) alike.push(at);
+    const summed = alike.reduce((sum, at) => sum + spans.duration[at], 0);
+    // "2 × GET" would hide that one of the calls took nearly all of the time.
+    const isAlone = isUneven(spans.duration[span], summed) && isUneven(spans.path[span], path);
+    const members = isAlone ? [span] : alike;
     const [service, name] = spans.labels(span);
     return {
       service,
       name,
+      target: targets.get(span) ?? "",
       count: members.length,
-      path,
+      path: isAlone ? spans.path[span] : path,
       span,
       below: parentName(spans, tree, members),
       atOnce: atOnce(spans, members),
     };
   });
+  groups.sort((a, b) => b.path - a.path);
   const others = tree.pathNanos - groups.reduce((sum, group) => sum + group.path, 0);
   return { groups, others: Math.max(0, others), total: tree.pathNanos, errors, errorsOnPath };
 }

@@ -69,6 +69,7 @@ export function addDetails(first: Loaded, show: (loaded: Loaded) => void, signal
     try {
       const value = await asked;
       loaded = { ...loaded, [key]: value };
+      if (key === "targets" && loaded.targets.size > 0) loaded.headline = headlineOf(spans, tree, loaded.targets);
     } catch (error) {
       loaded = { ...loaded, missing: [...loaded.missing, `Failed to load ${name}: ${problemText(error)}`] };
     }

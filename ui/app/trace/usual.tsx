@@ -23,6 +23,7 @@ interface Work {
   name: string;
   spans: number;
   nanos: number;
+  longest: number;
 }
 
 interface Usual {
@@ -44,7 +45,8 @@ async function findUsual(traceId: string, spans: Spans, start: number, signal: A
   );
   if (!usual) return null;
   const rows = await sql(
-    `SELECT service, name, count(*) AS spans, sum(self_time_nanos) AS nanos FROM span_tree(${text(String(usual.trace_id))}) GROUP BY 1, 2`,
+    `SELECT service, name, count(*) AS spans, sum(self_time_nanos) AS nanos, max(self_time_nanos) AS longest
+     FROM span_tree(${text(String(usual.trace_id))}) GROUP BY 1, 2`,
     signal,
   );
   const works = rows.map((row: Row): Work => {
@@ -53,6 +55,7 @@ async function findUsual(traceId: string, spans: Spans, start: number, signal: A
       name: String(row.name),
       spans: Number(row.spans),
       nanos: Number(row.nanos),
+      longest: Number(row.longest),
     };
   });
   return {
@@ -70,11 +73,13 @@ function worksOf(spans: Spans): Map<string, Work> {
   for (let span = 0; span < spans.length; span++) {
     const key = spans.service[span] * spans.names.all.length + spans.name[span];
     const work = works.get(key);
+    const nanos = spans.self[span];
     if (work) {
       work.spans++;
-      work.nanos += spans.self[span];
+      work.nanos += nanos;
+      work.longest = Math.max(work.longest, nanos);
     } else {
-      works.set(key, { service: spans.serviceOf(span), name: spans.nameOf(span), spans: 1, nanos: spans.self[span] });
+      works.set(key, { service: spans.serviceOf(span), name: spans.nameOf(span), spans: 1, nanos, longest: nanos });
     }
   }
   return new Map([...works.values()].map((work) => [keyOf(work), work]));
@@ -126,9 +131,9 @@ export function UsualOne({ traceId, spans }: { traceId: string; spans: Spans }) 
                   <Name text={own.name} />
                 </th>
                 <td>
-                  <span class="figure">{workText(own.spans, own.nanos, other.spans)}</span>{" "}
+                  <span class="figure">{workText(own.spans, own.nanos, other.spans, own.longest)}</span>{" "}
                   <span class="quiet">instead of</span>{" "}
-                  <span class="figure">{workText(other.spans, other.nanos, own.spans)}</span>
+                  <span class="figure">{workText(other.spans, other.nanos, own.spans, other.longest)}</span>
                 </td>
               </tr>
             ))}

@@ -61,8 +61,9 @@ function Shares({ loaded, select }: Props) {
   );
 }
 
-function label({ name, count: spans }: Group): string {
-  return spans > 1 ? `${count(spans)} × ${name}` : name;
+function label({ name, target, count: spans }: Group): string {
+  const call = target ? `${name} ${target}` : name;
+  return spans > 1 ? `${count(spans)} × ${call}` : call;
 }
 
 /** True for a single span that nobody called. */
