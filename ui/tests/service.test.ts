@@ -70,3 +70,10 @@ test("a group links to its spans, whatever the type of its value", () => {
     assert.equal(groupQuery({ service: "s", by }, value), `{ resource.service.name = "s" && ${term} }`);
   }
 });
+
+test("a pod without k8s.pod.name is named by service.instance.id", () => {
+  const scope = { service: "s", by: "resource.k8s.pod.name" };
+  const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope });
+  assert.ok(statement.includes("coalesce(attr('resource.k8s.pod.name'), attr('resource.service.instance.id'), '')"));
+  assert.match(groupQuery(scope, "b"), /pod.name = "b" \|\| \(\S+pod.name = nil && \S+instance.id = "b"\)/);
+});

@@ -3,6 +3,10 @@
 /** Names that need no quotes in a query. */
 const PLAIN = /^[A-Za-z_][\w.\-/]*$/;
 
+/** The attributes that name a pod. As in incidents, the second counts where the first is not set. */
+export const POD = "resource.k8s.pod.name";
+export const INSTANCE = "resource.service.instance.id";
+
 export function quote(text: string): string {
   return `"${text.replaceAll("\\", "\\\\").replaceAll('"', '\\"').replaceAll("\n", "\\n")}"`;
 }

@@ -4,7 +4,7 @@
 import { type Changes, changes, type Incident } from "../ask/analysis.ts";
 import { problemText, type QueryName, type Row, sql } from "../ask/api.ts";
 import { sketchOf, text, time, weighted } from "../ask/sql.ts";
-import { oneOf, quote } from "../ask/traceql.ts";
+import { INSTANCE, oneOf, POD, quote } from "../ask/traceql.ts";
 import { filledPart, latestPart, MINUTE_MS, overlap, series, type Volume, volume } from "../ask/volume.ts";
 import { ARRIVAL_MS, range as parseRange, type Range, stepOf, wholeSteps } from "../time.ts";
 import { critical, errors, type Failure, type SlowTrace, slowest } from "./lists.ts";
@@ -83,7 +83,8 @@ export const ROLLUP_COLUMNS = new Map([
 /** The grouping key of a plan, and the conditions to append in SQL (`where`) and in TraceQL (`filter`). */
 function grouping({ scope }: Plan) {
   const by = scope?.by ?? "resource.service.name";
-  const key = `coalesce(${ROLLUP_COLUMNS.get(by) ?? `attr(${text(by)})`}, '')`;
+  const attributes = (by === POD ? [POD, INSTANCE] : [by]).map((name) => `attr(${text(name)})`);
+  const key = `coalesce(${ROLLUP_COLUMNS.get(by) ?? attributes.join(", ")}, '')`;
   if (!scope) return { by, key, alias: "service", where: "", filter: "" };
   const { service, values } = scope;
   const where = ` AND ${SERVICE} = ${text(service)}${values ? ` AND ${key} IN (${values.map(text).join(", ")})` : ""}`;

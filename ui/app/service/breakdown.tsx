@@ -2,6 +2,7 @@
 
 import { useState } from "preact/hooks";
 import type { Release } from "../ask/analysis.ts";
+import { POD } from "../ask/traceql.ts";
 import { type Plan, type Service, servicesStatement } from "../home/data.ts";
 import { plain } from "../metrics/plot.tsx";
 import { LoadStatus, useLoad } from "../parts/load.tsx";
@@ -19,7 +20,7 @@ const PRESETS: [string, string][] = [
   ["resource.service.name", "Total"],
   ["name", "Operation"],
   [VERSION, "Version"],
-  ["resource.k8s.pod.name", "Pod"],
+  [POD, "Pod"],
 ];
 const SUGGESTIONS_MAX = 1000;
 

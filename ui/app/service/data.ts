@@ -1,7 +1,7 @@
 // The queries of the service page. They count requests as Home does, and within the same scan limit.
 
 import { sql } from "../ask/api.ts";
-import { attribute, equalsUntyped, quote } from "../ask/traceql.ts";
+import { attribute, equalsUntyped, INSTANCE, POD, quote } from "../ask/traceql.ts";
 import {
   type Plan,
   POINTS,
@@ -88,6 +88,7 @@ export async function breakdownOf(source: Source, scope: Scope, signal: AbortSig
 export function groupQuery({ service, by }: Scope, value: string): string {
   const [scope, ...key] = by.split(".");
   const field = attribute(scope, key.join("."));
-  const term = value === "" ? `(${field} = nil || ${field} = "")` : equalsUntyped(field, value);
+  const has = (field: string) => (value === "" ? `(${field} = nil || ${field} = "")` : equalsUntyped(field, value));
+  const term = by === POD ? `(${POD} = ${quote(value)} || (${POD} = nil && ${has(INSTANCE)}))` : has(field);
   return `{ resource.service.name = ${quote(service)} && ${by === "name" ? `name = ${quote(value)}` : term} }`;
 }

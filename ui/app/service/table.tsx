@@ -1,5 +1,6 @@
 // Request rate, errors and duration of a service's groups as a table.
 
+import { POD } from "../ask/traceql.ts";
 import { secondsOf, type Totals } from "../home/data.ts";
 import { isFailing, rate } from "../home/names.ts";
 import { Name } from "../parts/name.tsx";
@@ -32,7 +33,7 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
   const columns: Column<Totals>[] = [
     {
       key: "group",
-      name: scope.by === "name" ? "Operation" : scope.by,
+      name: scope.by === "name" ? "Operation" : scope.by === POD ? "Pod" : scope.by,
       value: ({ name }) => name,
       cell: ({ name }) => (
         <a class="cover" href={search(groupQuery(scope, name))}>
