@@ -8,6 +8,7 @@ import {
   differenceText,
   figuresText,
   impactText,
+  instanceFirst,
   measuredText,
   measureOf,
   originText,
@@ -191,4 +192,19 @@ test("the figures of a pod's incident are labelled as those of all pods", () => 
   const origin = { ...outage.origin, type: "pod", name: "s-1" } as const;
   assert.equal(figuresText({ ...outage, origin }), "Errors, all pods: 85 % (was 1 %)");
   assert.deepEqual([origin, outage.origin].map(measuredText), ["stock, all pods", "stock GET /stock"]);
+});
+
+test("of attributes that say the same, the instance comes first", () => {
+  const [url, host] = ["span.http.url", "span.http.host"].map((key) => ({ key, value: "x" }));
+  const pod = { key: "resource.service.instance.id", value: "pay-b" };
+  const shares = { group: "common", service: "checkout", selected: 1, others: 0.4, condition: "" } as const;
+  assert.deepEqual(instanceFirst({ ...shares, ...url, same: [host, pod] }), {
+    ...shares,
+    ...pod,
+    service: null,
+    condition: 'resource.service.instance.id = "pay-b"',
+    same: [url, host],
+  });
+  const version = instanceFirst({ ...shares, key: "resource.service.version", value: "2", same: [host, pod] });
+  assert.deepEqual([version.value, version.same], ["2", [pod, host]]);
 });

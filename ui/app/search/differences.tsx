@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import type { Difference } from "../ask/analysis.ts";
-import { differenceText } from "../home/incident.ts";
+import { differenceText, instanceFirst } from "../home/incident.ts";
 import { usePlace } from "../place.ts";
 import { percent } from "../time.ts";
 import { change, print } from "../url.ts";
@@ -23,7 +23,8 @@ export function Group({ title, differences, follow }: Props) {
       <h3>{title}</h3>
       {differences.length === 0 && <p class="measure quiet">No attribute differs significantly.</p>}
       <ul>
-        {differences.slice(0, isOpen ? undefined : SHOWN).map((difference) => {
+        {differences.slice(0, isOpen ? undefined : SHOWN).map((sent) => {
+          const difference = instanceFirst(sent);
           const { key, value, service, selected, others, condition, same } = difference;
           const notes = [
             service && `in ${service}`,
@@ -32,7 +33,7 @@ export function Group({ title, differences, follow }: Props) {
           ];
           const note = notes.filter(Boolean).join(" · ");
           return (
-            <li key={`${service} ${condition}`} class="difference">
+            <li key={`${sent.service} ${sent.condition}`} class="difference">
               <p>
                 <a href={print(change(place, { as: "series", by: key, sel: "" }))} title="Break down by this attribute">
                   {key}
