@@ -84,7 +84,7 @@ export function Services({ table, incidents, paths }: ServicesProps) {
     },
     {
       key: "errors over time",
-      name: "",
+      name: "Error trend",
       kind: "spark",
       cell: (service) => {
         const incident = service.errors > 0 ? incidentOf(service, "errors") : undefined;

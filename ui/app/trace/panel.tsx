@@ -129,6 +129,7 @@ function Single(props: Props) {
         </>
       )}
       {!it && !problem && <p class="quiet">Loading attributes…</p>}
+      <h3>Span</h3>
       <table>
         <tbody>
           <tr>
