@@ -180,6 +180,7 @@ test("a rate is divided by the time that has spans, and a zoom does not end in t
   const filled = narrowed(shown, 35 * MINUTE + 43_000, 36 * MINUTE + 3000);
   const plan = planOf(shown, 400, [], now);
   assert.equal(secondsOf({ ...plan, filled }, now), 20);
+  assert.equal(secondsOf({ ...plan, filled }, now - 15_000), 20, "the browser's clock is behind");
   assert.equal(secondsOf({ ...plan, range: minutes(0, 60), filled }, LATER), 20);
   assert.equal(secondsOf({ ...plan, range: minutes(36, 37), filled }, now), 3);
   assert.equal(secondsOf({ ...plan, filled: narrowed(shown) }, now), 65, "too many spans to scan");

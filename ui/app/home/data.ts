@@ -122,8 +122,9 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
 /** The divisor of a plan's rates: the seconds of its range that have spans. */
 export function secondsOf({ range, filled = range }: Plan, now = Date.now()): number {
   const { from, to } = overlap(range, filled);
-  // A sender's clock can be ahead.
-  return Math.max(1, ((from < now ? Math.min(to, now) : to) - from) / 1000);
+  // A whole minute may still be running. Any other end is that of a span, even if this browser's clock is behind it.
+  const isRunning = to % MINUTE_MS === 0 && from < now && now < to;
+  return Math.max(1, ((isRunning ? now : to) - from) / 1000);
 }
 
 /** Adds the time that has spans to a plan. */
