@@ -4,6 +4,7 @@ use skein_base::{error::Result, stop, time::Window};
 
 use crate::{
     answers::{Changes, Incident, IncidentKind, OriginType, Release},
+    concurrent,
     exceptions::Exceptions,
     fallback::{self, Cascade},
     find::{self, Detail},
@@ -161,24 +162,28 @@ impl Outcome {
             if period.end.is_none() {
                 weight /= (visits.complete_until - period.start).max(RANKED_SECONDS_MIN);
             }
-            measured.push((weight, impact, fault));
+            let is_routine = impact.affected() == 0
+                && history.is_some_and(|it| it.recurs(&fault.finding, forest, counts));
+            let is_incident = impact::is_harmful(&fault, forest) && !is_routine;
+            measured.push((weight, impact, fault, is_incident));
         }
         measured.sort_by(|a, b| b.0.total_cmp(&a.0));
         measured.sort_by_key(|it| it.2.finding.period.end.is_some());
         let mut exceptions = Exceptions::new(visits);
-        for (weight, impact, fault) in measured {
+        let reported = measured.iter().filter(|it| it.3).take(INCIDENTS_MAX).map(|it| &it.2);
+        let failed = concurrent::failed_spans(reported, visits);
+        for (weight, impact, fault, is_incident) in measured {
             stop::check()?;
-            let is_routine = impact.affected() == 0
-                && history.is_some_and(|it| it.recurs(&fault.finding, forest, counts));
-            let is_incident = impact::is_harmful(&fault, forest) && !is_routine;
             let listed = if is_incident { outcome.incidents.len() } else { outcome.harmless.len() };
             if listed == INCIDENTS_MAX {
                 outcome.omitted += usize::from(is_incident);
                 continue;
             }
-            let mut incident = report::incident(&fault, visits, window, impact, &outcome.releases);
+            let unrelated = concurrent::unrelated_failures(&fault, &failed, visits);
+            let mut incident =
+                report::incident(&fault, visits, window, impact, &outcome.releases, &unrelated);
             if is_incident {
-                exceptions.mention(&mut incident, &fault);
+                exceptions.mention(&mut incident, &fault, &unrelated);
                 outcome.incidents.push((weight, incident));
             } else {
                 outcome.harmless.push(incident);
@@ -280,6 +285,7 @@ impl Outcome {
         let omitted = self.omitted + self.incidents.len().saturating_sub(INCIDENTS_MAX);
         let mut incidents: Vec<Incident> =
             self.incidents.into_iter().take(INCIDENTS_MAX).map(|it| it.1).collect();
+        concurrent::remove_unrelated_evidence(&mut incidents);
         report::make_ids_unique(&mut incidents);
         report::make_ids_unique(&mut self.harmless);
         Changes {

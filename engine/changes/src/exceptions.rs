@@ -171,7 +171,12 @@ impl<'a> Exceptions<'a> {
     }
 
     /// Adds to the summary of an incident the new exception that its affected calls log most often.
-    pub(crate) fn mention(&mut self, incident: &mut Incident, fault: &Fault) {
+    pub(crate) fn mention(
+        &mut self,
+        incident: &mut Incident,
+        fault: &Fault,
+        unrelated: &HashSet<usize>,
+    ) {
         if self.signs.is_empty() {
             return;
         }
@@ -179,7 +184,7 @@ impl<'a> Exceptions<'a> {
         for finding in fault.findings().filter(|it| matches!(it.detail, Detail::Errors)) {
             self.failed.extend(finding.hits.iter().map(|&hit| nodes[hit].trace));
         }
-        let Some((sign, spans)) = self.new_in(fault) else { return };
+        let Some((sign, spans)) = self.new_in(fault, unrelated) else { return };
         let (own, exception) =
             (incident.summary.trim_end_matches('.'), self.describe(&sign, &spans));
         incident.summary = format!("{own}; new logged exception: {exception}.");
@@ -187,7 +192,7 @@ impl<'a> Exceptions<'a> {
     }
 
     /// Returns that exception, and one span with it of each affected trace.
-    fn new_in(&self, fault: &Fault) -> Option<(Sign, Vec<usize>)> {
+    fn new_in(&self, fault: &Fault, unrelated: &HashSet<usize>) -> Option<(Sign, Vec<usize>)> {
         let (visits, nodes) = (self.visits, &self.visits.forest.nodes);
         let mut entries: BTreeSet<usize> = BTreeSet::new();
         for &hit in &fault.finding.hits {
@@ -211,7 +216,7 @@ impl<'a> Exceptions<'a> {
             baseline.iter().flat_map(|it| self.of_visit(it.node)).map(|it| it.0).collect();
         let mut new: BTreeMap<&Sign, BTreeMap<usize, usize>> = BTreeMap::new();
         for (sign, span) in entries.iter().flat_map(|&it| self.of_visit(it)) {
-            if !usual.contains(sign) {
+            if !usual.contains(sign) && !unrelated.contains(&span) {
                 new.entry(sign).or_default().entry(nodes[span].trace).or_insert(span);
             }
         }
@@ -251,7 +256,14 @@ impl<'a> Exceptions<'a> {
                 (IncidentKind::Exceptions, &finding.origin);
             let id = format!("{kind}:{service}:{operation}:{}", sign.shown().trim_matches('"'));
             let fault = Fault { finding, symptoms: Vec::new(), component: None };
-            let change = report::incident(&fault, visits, window, Impact::default(), releases);
+            let change = report::incident(
+                &fault,
+                visits,
+                window,
+                Impact::default(),
+                releases,
+                &HashSet::new(),
+            );
             changes.push(Incident { id, kind, ..change });
         }
         Ok(changes)

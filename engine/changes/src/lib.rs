@@ -30,6 +30,7 @@
 //! | `targets`, `requests` | what a span calls; which traces are user requests |
 //! | `releases`, `skew` | new versions; clock skew |
 //! | `report`, `chart` | callers, evidence and examples of an incident |
+//! | `concurrent` | keeps the evidence of concurrent incidents apart |
 //! | `ranking`, `keys` | the ranking of differences; what the name of an attribute means for it |
 //! | `selection` | the two sides of [`differences`] |
 //! | `statistics`, `text` | formulas; figures and TraceQL as text |
@@ -45,6 +46,7 @@ mod analysis;
 mod answers;
 mod chart;
 mod components;
+mod concurrent;
 mod counts;
 mod exceptions;
 mod fallback;

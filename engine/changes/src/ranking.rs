@@ -39,6 +39,8 @@ pub(crate) struct Comparison<'a> {
     pub(crate) others: &'a [usize],
     /// Whether a span below a selected one is itself the failure, such as a repeated query.
     pub(crate) is_symptom: &'a dyn Fn(usize) -> bool,
+    /// Whether a span of a selected trace fails for a reason that is known to be another one.
+    pub(crate) is_unrelated: &'a dyn Fn(usize) -> bool,
     /// Whether only these spans are compared, and not their whole traces.
     pub(crate) within_traces: bool,
     /// A value that is shown in preference to those that say the same: the name of the origin.
@@ -120,7 +122,8 @@ fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, F
             };
             // Callers only repeat the failure. So does a span whose callee has failed.
             let is_below = at < below_until;
-            let shows_failure = is_below && !passes_on(forest, at);
+            let is_unrelated = is_selected && (comparison.is_unrelated)(at);
+            let shows_failure = is_below && !is_unrelated && !passes_on(forest, at);
             let group = if at < symptom_until { Group::Failure } else { Group::Common };
             note(group, Fact::Name(node.row.name));
             if is_selected && is_below && !is_focus {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use skein_base::time::Window;
 
 use crate::{
@@ -47,18 +47,20 @@ const SCORE_MIN: f64 = 0.1;
 const COMPARED_SPANS: usize = 10_000;
 const COMPARED_TRACES: usize = 50;
 
+/// `unrelated` has the spans that fail because of another incident.
 pub(crate) fn incident(
     fault: &Fault,
     visits: &Visits<'_>,
     window: Window,
     impact: Impact,
     releases: &[Release],
+    unrelated: &HashSet<usize>,
 ) -> Incident {
     let (finding, forest) = (&fault.finding, visits.forest);
     let (kind, unit) = finding.detail.kind();
     let within = |time: f64| (time as u32).max(window.start_seconds).min(window.end_seconds);
     let hits = some(forest, finding.hits.iter().copied());
-    let mut differences = differences(fault, visits, &hits, &[true, false]);
+    let mut differences = differences(fault, visits, &hits, &[true, false], unrelated);
     remove_bystanders(&mut differences, fault, visits, &hits, releases);
     let fallback = fallback_values(fault, visits, &hits);
     differences.retain(|it| it.group != Group::Common || !fallback.contains(it.value.as_str()));
@@ -175,7 +177,7 @@ fn remove_bystanders(
     if !all.iter().any(is_doubtful) {
         return;
     }
-    let concurrent = differences(fault, visits, hits, &[true]);
+    let concurrent = differences(fault, visits, hits, &[true], &HashSet::new());
     let values: BTreeSet<&String> = concurrent
         .iter()
         .flat_map(|it| it.same.iter().map(|same| &same.value).chain([&it.value]))
@@ -360,6 +362,7 @@ fn differences(
     visits: &Visits<'_>,
     hits: &[usize],
     sides: &[bool],
+    unrelated: &HashSet<usize>,
 ) -> Vec<Difference> {
     let (finding, forest) = (&fault.finding, visits.forest);
     let hit: BTreeSet<usize> = finding.hits.iter().map(|&node| forest.nodes[node].trace).collect();
@@ -396,6 +399,7 @@ fn differences(
         selected: &hits,
         others: &others,
         is_symptom: &is_symptom,
+        is_unrelated: &|node| unrelated.contains(&node),
         within_traces: false,
         preferred: fault.component.as_ref().map(|it| it.1.as_str()),
     };

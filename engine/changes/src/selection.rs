@@ -57,6 +57,7 @@ pub fn differences(
         selected: &chosen,
         others: &rest,
         is_symptom: &|_| false,
+        is_unrelated: &|_| false,
         preferred: None,
         within_traces: false,
     };

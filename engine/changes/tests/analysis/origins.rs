@@ -1,6 +1,6 @@
 //! Faults whose loudest symptom is not their origin, and changes that are no fault.
 
-use skein_changes::SPANS_MAX;
+use skein_changes::{Key, SPANS_MAX, Value};
 
 use super::{
     patterns::{analyse, span},
@@ -55,6 +55,44 @@ fn a_service_whose_cache_misses_is_the_origin_of_its_slow_database() {
         let found = &only(&changes).origin;
         let name = if found.origin_type.is_shared() { &found.name } else { &found.service };
         assert_eq!(name, origin, "{missing_from}, {queries}: {}", explain(&changes));
+    }
+}
+
+#[test]
+fn a_slow_host_has_no_evidence_from_a_concurrent_incident() {
+    for times_out in [false, true] {
+        let changes = analyse(|second| {
+            let millis = if second >= 500 { 420 } else { 20 };
+            let timeout = (times_out && second >= 500 && second % 5 == 1).then_some("timeout");
+            let expired = (second >= 600 && second.is_multiple_of(2)).then_some("key expired");
+            let version = Value::Text(if second >= 490 { "2" } else { "1" });
+            let charge = span(1, "POST /charge", millis + 1..millis + 19, expired);
+            let mut charge = Stored { id: [4; 8], parent: [3; 8], service: "pay", ..charge };
+            charge.attributes.push((Key::Resource("service.version"), version));
+            vec![
+                span(1, "GET /", 0..millis + 22, timeout.or(expired).map(|_| "bad gateway")),
+                span(2, "carrier", 0..millis, timeout),
+                span(3, "pay", millis..millis + 20, expired.map(|_| "bad response")),
+                charge,
+            ]
+        });
+        let all = explain(&changes);
+        let values = |origin: &str| {
+            let own = changes.incidents.iter().filter(|it| it.id.contains(origin));
+            let mut values: Vec<&str> = Vec::new();
+            for difference in own.flat_map(|it| it.evidence.iter().chain(&it.failure)) {
+                values.push(&difference.value);
+                values.extend(difference.same.iter().map(|it| it.value.as_str()));
+            }
+            values
+        };
+        let (of_host, of_pay) = (values(":host:carrier"), values("errors:pay:"));
+        assert_eq!(changes.incidents.len(), 2, "{all}");
+        assert_eq!(of_host.contains(&"timeout"), times_out, "{of_host:?}\n{all}");
+        for value in ["key expired", "2"] {
+            assert!(of_pay.contains(&value), "{of_pay:?}\n{all}");
+            assert!(!of_host.contains(&value), "{of_host:?}\n{all}");
+        }
     }
 }
 
