@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use skein_base::conventions::{STATEMENT, URL};
-use skein_proto::otlp::common::v1::any_value::Value;
+use skein_base::conventions::{PORT, STATEMENT, TARGET, URL, split_port};
+use skein_proto::otlp::{common::v1::any_value::Value, trace::v1::span::SpanKind};
 
 use super::tree::Node;
 use crate::text::table::{duration, grouped};
@@ -51,14 +51,34 @@ pub(super) fn slowest_call(nodes: &[Node<'_>], service: &str, name: &str) -> Opt
     }
 }
 
+/// Returns the host and the port that a client span calls.
+pub(super) fn peer<'a>(node: &Node<'a>) -> Option<(&'a str, Option<u16>)> {
+    if node.span.kind != SpanKind::Client as i32 {
+        return None;
+    }
+    let address = TARGET.iter().find_map(|(key, form)| form.name(text(node, key)?))?;
+    let (host, port) = split_port(address);
+    let number = |key: &&str| match value(node, key)? {
+        Value::IntValue(port) => u16::try_from(*port).ok(),
+        _ => None,
+    };
+    Some((host, port.or_else(|| PORT.iter().find_map(number))))
+}
+
 fn text_of<'a>(node: &Node<'a>) -> Option<&'a str> {
-    CALL_KEYS.iter().find_map(|key| {
-        let found = node.span.attributes.iter().find(|attribute| attribute.key == *key)?;
-        match found.value.as_ref()?.value.as_ref()? {
-            Value::StringValue(text) => Some(text.trim()).filter(|text| !text.is_empty()),
-            _ => None,
-        }
-    })
+    CALL_KEYS.iter().find_map(|key| text(node, key))
+}
+
+fn text<'a>(node: &Node<'a>, key: &str) -> Option<&'a str> {
+    match value(node, key)? {
+        Value::StringValue(text) => Some(text.trim()).filter(|text| !text.is_empty()),
+        _ => None,
+    }
+}
+
+fn value<'a>(node: &Node<'a>, key: &str) -> Option<&'a Value> {
+    let found = node.span.attributes.iter().find(|attribute| attribute.key == key)?;
+    found.value.as_ref()?.value.as_ref()
 }
 
 /// Returns a URL with `*` for its query and for each part of its path that looks like an id. Returns

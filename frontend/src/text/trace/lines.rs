@@ -5,7 +5,7 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
 };
 
-use super::{failures, logs, tree::Node};
+use super::{calls::peer, failures, logs, tree::Node};
 
 /// Similar siblings share a line if there are at least this many. Fewer are easier to read one by
 /// one.
@@ -33,7 +33,8 @@ pub(super) fn single(nodes: &[Node<'_>]) -> Vec<Line> {
     lines
 }
 
-/// Spans are alike if they have the same service, name and outcome, and call the same operations.
+/// Spans are alike if they have the same service, name and outcome, and call the same operations
+/// or the same peer.
 #[derive(PartialEq, Eq, Hash)]
 struct Likeness<'a> {
     service: &'a str,
@@ -42,6 +43,7 @@ struct Likeness<'a> {
     reason: Option<String>,
     warning: Option<String>,
     calls: u64,
+    peer: Option<(&'a str, Option<u16>)>,
 }
 
 /// Returns lines in tree order, with similar siblings on one line. The children of similar siblings
@@ -105,6 +107,8 @@ fn likeness<'a>(nodes: &[Node<'a>], at: usize) -> Likeness<'a> {
         reason: node.is_error().then(|| failures::reason(node.span)).flatten(),
         warning: logs::worst_warning(node.span),
         calls: hasher.finish(),
+        // An instrumented callee is known by its service, whichever replica answers.
+        peer: peer(node).filter(|_| calls.iter().all(|(service, _)| *service == node.service)),
     }
 }
 

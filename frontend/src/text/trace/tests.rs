@@ -158,6 +158,25 @@ fn siblings_that_call_others_are_not_alike() {
 }
 
 #[test]
+fn calls_to_different_peers_are_not_alike() {
+    let lines = |ports: [u16; 3], is_instrumented: bool| {
+        let (mut spans, mut called) = (vec![span(1, 0, 0, 100, "root")], Vec::new());
+        for (id, port) in (2..).zip(ports) {
+            spans.push(Span {
+                kind: SpanKind::Client as i32,
+                attributes: vec![string("http.url", &format!("http://till:{port}/items/{id}"))],
+                ..span(id, 1, id, id + 1, "GET")
+            });
+            called.extend(is_instrumented.then(|| span(10 + id, id, id, id + 1, "item")));
+        }
+        names(&[of_service("shop", spans), of_service("till", called)], Detail::Summary)
+    };
+    assert_eq!(lines([81, 82, 83], false), ["shop · root", "  GET", "  GET", "  GET"]);
+    assert_eq!(lines([81, 81, 81], false), ["shop · root", "  3 × GET"]);
+    assert_eq!(lines([81, 82, 83], true), ["shop · root", "  3 × GET", "    3 × till · item"]);
+}
+
+#[test]
 fn broken_trees_are_shown_whole() {
     let trace = [of_service(
         "shop",
