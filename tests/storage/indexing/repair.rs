@@ -398,6 +398,29 @@ fn a_lost_block_is_counted_until_it_is_back_and_a_marked_one_is_not() {
 }
 
 #[test]
+fn a_block_that_has_kept_only_its_data_file_is_lost() {
+    wait(async {
+        let world =
+            Compactors::new(TenantCompaction { compaction_disabled: true, ..Default::default() });
+        let meta = world.write(&[spans(1..=100, 1)]).await;
+        let process = world.start();
+        process.run_indexing().await;
+        let backup = world.objects(&meta.id.to_string()).await;
+        for name in ["index", "bloom-0", META_NAME] {
+            damage(&world, &meta.object_path(name), Damage::Remove).await;
+        }
+        process.run_indexing().await;
+        assert_eq!(process.metric(LOST), 1.);
+
+        for (path, bytes) in backup {
+            world.store.put(&Path::parse(path).unwrap(), bytes.into()).await.unwrap();
+        }
+        process.run_indexing().await;
+        assert_eq!(process.metric(LOST), 0.);
+    });
+}
+
+#[test]
 fn a_lost_block_costs_only_its_own_counts() {
     wait(async {
         let world =

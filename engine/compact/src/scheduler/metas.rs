@@ -30,8 +30,8 @@ use skein_catalog::{
     manifest::IndexSegment,
     markers::{Markers, delete_marker, marker_path},
     meta::{
-        COMPACTED_META_NAME, DATA_NAME, META_NAME, bloom_name, exists, object_path, read_meta,
-        write_meta,
+        COMPACTED_META_NAME, DATA_NAME, INDEX_NAME, META_NAME, bloom_name, exists, object_path,
+        read_meta, write_meta,
     },
     poll::Reconciliation,
     segment::{Blocks, if_readable},
@@ -127,9 +127,9 @@ impl Metas {
     }
 
     /// Records whether a block has lost its data, and returns its id if so. A listing alone can miss an
-    /// object that is being written. Cost: one request.
+    /// object that is being written. Cost: two requests.
     async fn check_data(&mut self, pass: &Pass<'_>, meta: &BlockMeta) -> Result<Option<BlockId>> {
-        if exists(pass.store, &meta.object_path(DATA_NAME)).await? {
+        if has_content(pass.store, meta).await? {
             self.losses.forget(meta.id);
             return Ok(None);
         }
@@ -210,7 +210,7 @@ impl Metas {
         let seen = self.seen.get(&id).cloned();
         let fault = match read_meta(store, tenant, id).await {
             Ok(meta) => {
-                if !exists(store, &path(DATA_NAME)).await?
+                if !has_content(store, &meta).await?
                     && pass.view().blocklist.live().iter().any(|it| it.id == id)
                 {
                     self.losses.add_block(pass, &meta);
@@ -283,6 +283,12 @@ impl Metas {
         pass.parts.catalog.forget_repaired(tenant, id);
         Ok(true)
     }
+}
+
+/// Only the index has a block's resources, so its spans are lost with either object.
+async fn has_content(store: &dyn ObjectStore, meta: &BlockMeta) -> Result<bool> {
+    let has_index = meta.tempo.is_some() || exists(store, &meta.object_path(INDEX_NAME)).await?;
+    Ok(has_index && exists(store, &meta.object_path(DATA_NAME)).await?)
 }
 
 /// Repairs the meta and the bloom filter of an indexed block, or records that it is unreadable.
