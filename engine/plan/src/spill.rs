@@ -8,10 +8,11 @@ use std::{
     fmt::Display,
     fs::{DirBuilder, File},
     io::{self, BufWriter, Write},
+    ops::Range,
     os::unix::fs::{DirBuilderExt, FileExt},
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
 };
@@ -22,6 +23,7 @@ use datafusion::{
     execution::{SpillFile, SpillWriter},
 };
 use futures::{StreamExt, stream, stream::BoxStream};
+use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge, Registry};
 use skein_base::{
     error::{Error, Result},
@@ -30,6 +32,8 @@ use skein_base::{
 
 /// The size of a read or write.
 const BUFFER_BYTES: usize = 128 << 10;
+/// A file of this size gets no further parts, since its space is free only when all are dropped.
+const SHARED_FILE_BYTES: u64 = 64 << 20;
 
 /// Where spill files are, and how much they may take together.
 #[derive(Debug, Clone)]
@@ -97,6 +101,20 @@ impl SpillDisk {
     /// Creates an empty file. Its writers fail with an I/O error that contains the error of
     /// [`cannot_spill`]. Errors: `Exhausted`.
     pub fn create(self: &Arc<Self>) -> Result<Arc<dyn SpillFile>> {
+        Ok(Part::of(self.open()?))
+    }
+
+    /// Works like [`create`](Self::create), but the files that are created with one `shared` are
+    /// parts of few open files.
+    pub fn create_in(self: &Arc<Self>, shared: &SharedFile) -> Result<Arc<dyn SpillFile>> {
+        let mut last = shared.0.lock();
+        let has_room = |file: &Arc<OpenFile>| file.length.load(SeqCst) < SHARED_FILE_BYTES;
+        let file = last.upgrade().filter(has_room).map_or_else(|| self.open(), Ok)?;
+        *last = Arc::downgrade(&file);
+        Ok(Part::of(file))
+    }
+
+    fn open(self: &Arc<Self>) -> Result<Arc<OpenFile>> {
         let SpillLimits { folder, bytes_max, files_max, .. } = &self.limits;
         if self.bytes.load(SeqCst) >= *bytes_max {
             return Err(self.over_quota());
@@ -109,7 +127,7 @@ impl SpillDisk {
             return Err(cannot_spill("too many spill files are open (ulimit -n)"));
         }
         file.check_free(0)?;
-        Ok(Arc::new(SharedFile(Arc::new(file))))
+        Ok(Arc::new(file))
     }
 
     fn over_quota(&self) -> Error {
@@ -129,7 +147,11 @@ impl SpillDisk {
     }
 }
 
-/// A file with one writer. It may be read while it grows.
+/// The open file that gets the next part, see [`SpillDisk::create_in`].
+#[derive(Debug, Default)]
+pub struct SharedFile(Mutex<Weak<OpenFile>>);
+
+/// A file of the operating system. It may be read while it grows.
 struct OpenFile {
     file: File,
     length: AtomicU64,
@@ -146,23 +168,22 @@ impl OpenFile {
         Ok(())
     }
 
-    fn append(&self, data: &[u8]) -> Result<()> {
+    /// Returns the place of `data`.
+    fn append(&self, data: &[u8]) -> Result<Range<u64>> {
         let bytes = data.len() as u64;
         self.check_free(bytes)?;
         self.disk.take(bytes)?;
-        let written = self.file.write_all_at(data, self.length.load(SeqCst));
         // A failed write counts too, since a part of it may be on the disk.
-        self.length.fetch_add(bytes, SeqCst);
+        let start = self.length.fetch_add(bytes, SeqCst);
         self.disk.written.inc_by(bytes);
-        written.map_err(failed)
+        self.file.write_all_at(data, start).map_err(failed)?;
+        Ok(start..start + bytes)
     }
 
-    /// Returns the next bytes from `offset` on, or None at the end.
-    fn read(&self, offset: u64) -> Result<Option<Bytes>> {
-        let mut data =
-            vec![0; (self.length.load(SeqCst) - offset).min(BUFFER_BYTES as u64) as usize];
-        self.file.read_exact_at(&mut data, offset).map_err(failed)?;
-        Ok((!data.is_empty()).then(|| data.into()))
+    fn read(&self, place: Range<u64>) -> Result<Bytes> {
+        let mut data = vec![0; (place.end - place.start) as usize];
+        self.file.read_exact_at(&mut data, place.start).map_err(failed)?;
+        Ok(data.into())
     }
 }
 
@@ -175,30 +196,44 @@ impl Drop for OpenFile {
     }
 }
 
-struct SharedFile(Arc<OpenFile>);
+/// What DataFusion takes for a file: the places of one writer in an open file.
+#[derive(Clone)]
+struct Part {
+    file: Arc<OpenFile>,
+    places: Arc<Mutex<Vec<Range<u64>>>>,
+}
 
-impl SpillFile for SharedFile {
-    fn size(&self) -> Option<u64> {
-        Some(self.0.length.load(SeqCst))
-    }
-
-    fn read_stream(&self) -> DataFusionResult<BoxStream<'static, DataFusionResult<Bytes>>> {
-        let pieces = stream::try_unfold((self.0.clone(), 0), |(file, offset)| async move {
-            let Some(data) = file.read(offset)? else { return Ok(None) };
-            let end = offset + data.len() as u64;
-            Ok::<_, DataFusionError>(Some((data, (file, end))))
-        });
-        Ok(pieces.boxed())
-    }
-
-    fn open_writer(&self) -> DataFusionResult<Box<dyn SpillWriter>> {
-        Ok(Box::new(Writer(BufWriter::with_capacity(BUFFER_BYTES, Self(self.0.clone())))))
+impl Part {
+    fn of(file: Arc<OpenFile>) -> Arc<Self> {
+        Arc::new(Self { file, places: Arc::default() })
     }
 }
 
-impl Write for SharedFile {
+impl SpillFile for Part {
+    fn size(&self) -> Option<u64> {
+        Some(self.places.lock().iter().map(|place| place.end - place.start).sum())
+    }
+
+    fn read_stream(&self) -> DataFusionResult<BoxStream<'static, DataFusionResult<Bytes>>> {
+        let part = self.clone();
+        let pieces = (0..).map_while(move |at: usize| {
+            let place = part.places.lock().get(at)?.clone();
+            Some(part.file.read(place).map_err(DataFusionError::from))
+        });
+        Ok(stream::iter(pieces).boxed())
+    }
+
+    fn open_writer(&self) -> DataFusionResult<Box<dyn SpillWriter>> {
+        Ok(Box::new(Writer(BufWriter::with_capacity(BUFFER_BYTES, self.clone()))))
+    }
+}
+
+impl Write for Part {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.0.append(data).map(|()| data.len()).map_err(io::Error::other)
+        let data = &data[..data.len().min(BUFFER_BYTES)];
+        let place = self.file.append(data).map_err(io::Error::other)?;
+        self.places.lock().push(place);
+        Ok(data.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -206,7 +241,7 @@ impl Write for SharedFile {
     }
 }
 
-struct Writer(BufWriter<SharedFile>);
+struct Writer(BufWriter<Part>);
 
 impl Write for Writer {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
@@ -264,6 +299,22 @@ mod tests {
         assert!(disk.is_usable());
         drop(second);
         assert_eq!((disk.shown_bytes.get(), disk.written.get()), (0, 400_000));
+        assert_eq!((disk.bytes.load(SeqCst), disk.files.load(SeqCst)), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn parts_with_interleaved_writes_share_one_open_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, shared) = (disk(folder.path(), |_| {}), SharedFile::default());
+        let parts: Vec<_> = (0..10).map(|_| disk.create_in(&shared).unwrap()).collect();
+        for round in 0..3 {
+            (0..).zip(&parts).for_each(|(at, part)| write(part, &[at, round]).unwrap());
+        }
+        assert_eq!(disk.files.load(SeqCst), 1);
+        for (at, part) in (0..).zip(parts) {
+            let read: Vec<Bytes> = part.read_stream().unwrap().try_collect().await.unwrap();
+            assert_eq!(read.concat(), [at, 0, at, 1, at, 2]);
+        }
         assert_eq!((disk.bytes.load(SeqCst), disk.files.load(SeqCst)), (0, 0));
     }
 

@@ -23,7 +23,7 @@ use arrow::{
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use datafusion::{
-    common::{DataFusionError, Result},
+    common::{DataFusionError, Result, config::ConfigNonZeroUsize},
     execution::{
         SpillFile, TaskContext, TempFileFactory,
         disk_manager::DiskManagerBuilder,
@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 use skein_base::{error::Error, memory::least_width};
 use skein_plan::{
     memory::pool_of,
-    spill::{SpillDisk, cannot_spill},
+    spill::{SharedFile, SpillDisk, cannot_spill},
 };
 
 use super::{
@@ -191,14 +191,22 @@ fn start(
             share.parts = REPARTITION_SHARE_PARTS * partitions;
         }
         let (has_spilled, peak) = (AtomicBool::new(false), AtomicUsize::new(0));
-        let input = input.clone();
-        let pool = Arc::new(SpillPool { share, kind, times, partition, input, has_spilled, peak });
+        let (input, file) = (input.clone(), SharedFile::default());
+        let pool =
+            Arc::new(SpillPool { share, kind, times, partition, input, has_spilled, peak, file });
         let disk = DiskManagerBuilder::default().with_temp_file_factory(pool.clone());
         runtime.disk_manager = Arc::new(disk.with_max_spill_merge_fan_in(FAN_IN).build()?);
         runtime.memory_pool = pool;
     }
     runtime.memory_pool = multiplied(runtime.memory_pool, times);
-    let own = own_context(&context, rows).with_runtime(Arc::new(runtime));
+    let mut own = own_context(&context, rows).with_runtime(Arc::new(runtime));
+    if kind == Kind::Repartition {
+        // With larger files, two inputs can each have an unfinished one. An output then waits at the end
+        // of the first for a batch that is in the second, while both inputs wait for that output.
+        let mut config = own.session_config().clone();
+        config.options_mut().execution.max_spill_file_size_bytes = ConfigNonZeroUsize::try_new(1)?;
+        own = own.with_session_config(config);
+    }
     let batches = node.execute(partition, Arc::new(own))?.map(move |batch| {
         let batch = batch.map_err(without_advice_of_datafusion)?;
         // The string views of a sorted batch would keep the buffers of all input batches alive.
@@ -310,6 +318,8 @@ struct SpillPool {
     has_spilled: AtomicBool,
     /// The largest reservation of spillable memory so far.
     peak: AtomicUsize,
+    /// Takes the files of a repartition, which has one for each batch.
+    file: SharedFile,
 }
 
 impl SpillPool {
@@ -347,7 +357,10 @@ impl TempFileFactory for SpillPool {
             return Err(refusal(cannot_spill("many of its rows repeat a long value")));
         }
         self.has_spilled.store(true, Relaxed);
-        self.share.disk.create().map_err(refusal)
+        match self.kind {
+            Kind::Repartition => self.share.disk.create_in(&self.file).map_err(refusal),
+            Kind::Sort | Kind::Aggregate { .. } => self.share.disk.create().map_err(refusal),
+        }
     }
 }
 
