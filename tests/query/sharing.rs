@@ -206,6 +206,16 @@ fn many_groups_spill_and_are_counted_once() {
 }
 
 #[test]
+fn one_long_value_does_not_make_a_function_reserve_its_size_for_all_rows() {
+    let server = start(json!({}));
+    let text = "CASE WHEN value % 5000 = 4000 THEN repeat('x', 30000) ELSE value::text END";
+    let statement = format!("SELECT sum(length(concat({text}, '/'))) AS n FROM range(20000)");
+    let length = |at: usize| 1 + if at % 5000 == 4000 { 30000 } else { at.to_string().len() };
+    assert_eq!(rows(&server, &statement), [json!({ "n": (0..20000).map(length).sum::<usize>() })]);
+    until_nothing_is_held(&server);
+}
+
+#[test]
 fn spill_files_have_no_name_and_are_gone_when_the_client_leaves() {
     let folder = tempfile::tempdir().unwrap();
     let server = spilling_to(folder.path());

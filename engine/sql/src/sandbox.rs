@@ -7,8 +7,8 @@ use std::{
 };
 
 use arrow::{
-    array::{Array, AsArray},
-    compute::{cast, max},
+    array::{Array, ArrayRef, AsArray},
+    compute::{cast, concat, max},
     datatypes::{DataType, Int64Type},
 };
 use datafusion::{
@@ -23,13 +23,16 @@ use datafusion::{
     },
     sql::sqlparser::ast::BinaryOperator,
 };
-use skein_base::memory::{Pool, Reservation};
+use skein_base::memory::{Pool, Reservation, array_bytes};
 
 use super::{dialect::series_bytes, sizes::check_type, widths::Repeats};
 
 /// The longest value that a function may make, in bytes. A batch of 8192 such values has at most
 /// half a gigabyte.
 pub(super) const VALUE_BYTES_MAX: usize = 64 << 10;
+/// A function runs on slices of a batch if its results could take more than the memory limit divided
+/// by this number.
+const SLICE_PARTS: usize = 16;
 /// The most steps of a function whose work is the product of its arguments' lengths.
 const STEPS_MAX: usize = 1 << 20;
 /// The most fields in one value. Without this limit a short statement could make huge values,
@@ -210,7 +213,16 @@ impl Bounded {
             }
             Growth::Double => longest(0)?.saturating_mul(2),
             Growth::Repeated => longest(0)?.saturating_mul(number(1)?),
-            Growth::Padded => number(1)?.saturating_mul(4),
+            Growth::Padded => {
+                let is_ascii = args.args.get(2).is_none_or(|fill| match fill {
+                    ColumnarValue::Scalar(fill) => {
+                        fill.try_as_str().flatten().is_some_and(str::is_ascii)
+                    }
+                    ColumnarValue::Array(_) => false,
+                });
+                let any = number(1)?.saturating_mul(4);
+                if is_ascii { any.min(longest(0)?.saturating_add(number(1)?)) } else { any }
+            }
             Growth::Replaced => (longest(0)? + 1).saturating_mul(longest(2)?.max(1)),
             // `%+` becomes 35 bytes.
             Growth::Formatted => longest(1)?.saturating_mul(18),
@@ -240,6 +252,38 @@ impl Bounded {
         } else {
             Ok(bytes)
         }
+    }
+
+    /// Computes the results for `rows` rows at a time, so that only these reserve the `row_bytes` that
+    /// a value can have. Returns None if the values are about that large. Then slices save nothing.
+    fn by_slices(
+        &self,
+        all: &ScalarFunctionArgs,
+        rows: usize,
+        row_bytes: usize,
+        memory: &Reservation,
+    ) -> Result<Option<ArrayRef>> {
+        let mut parts: Vec<ArrayRef> = Vec::new();
+        for start in (0..all.number_rows).step_by(rows) {
+            let number_rows = rows.min(all.number_rows - start);
+            let slice = |value: &ColumnarValue| match value {
+                ColumnarValue::Array(array) => array.slice(start, number_rows).into(),
+                ColumnarValue::Scalar(_) => value.clone(),
+            };
+            let args = all.args.iter().map(slice).collect();
+            let (held, most) = (memory.bytes(), row_bytes * number_rows);
+            memory.grow(most)?;
+            let part = ScalarFunctionArgs { args, number_rows, ..all.clone() };
+            let part = self.inner.invoke_with_args(part)?.into_array(number_rows)?;
+            let bytes = array_bytes(&part).min(most);
+            if start == 0 && bytes > most / 2 {
+                return Ok(None);
+            }
+            memory.settle(held + bytes)?;
+            parts.push(part);
+        }
+        memory.grow(memory.bytes())?;
+        Ok(Some(concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?))
     }
 }
 
@@ -280,7 +324,14 @@ impl ScalarUDFImpl for Bounded {
         let bytes = self.check(&args)?;
         let Some(pool) = self.memory.get() else { return self.inner.invoke_with_args(args) };
         let memory = Reservation::new("function results", pool);
-        memory.grow(bytes.saturating_mul(args.number_rows))?;
+        let rows = (pool.limit().unwrap_or(usize::MAX) / SLICE_PARTS / bytes.max(1)).max(1);
+        if rows < args.number_rows
+            && args.args.iter().any(|it| matches!(it, ColumnarValue::Array(_)))
+            && let Some(array) = self.by_slices(&args, rows, bytes, &memory)?
+        {
+            return Ok(ColumnarValue::Array(memory.attach_to_array(array)?));
+        }
+        memory.settle(bytes.saturating_mul(args.number_rows))?;
         Ok(match self.inner.invoke_with_args(args)? {
             ColumnarValue::Array(array) => ColumnarValue::Array(memory.attach_to_array(array)?),
             scalar => scalar,
