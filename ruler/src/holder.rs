@@ -360,16 +360,26 @@ impl<'a> Holder<'a> {
 
     /// Saves the state and renews the lease. Returns false if another process holds the lease.
     async fn save(&mut self) -> bool {
-        let (leases, now) = (&self.shared.leases, self.shared.now());
-        let saved = leases.save(&self.tenant.id, &self.state, now + leases.seconds).await;
+        let (leases, id) = (&self.shared.leases, &self.tenant.id);
+        // Among thousands of tenants, a save waits long for its turn. The heartbeat must go on meanwhile.
+        let alive = async {
+            loop {
+                time::next_second(&*self.shared.clock).await;
+                leases.roster.standing(id, self.saved_until);
+            }
+        };
+        let saved = tokio::select! {
+            saved = leases.save(id, &self.state, leases.seconds) => saved,
+            never = alive => never,
+        };
         self.tenant.report("failed to save the state of the rules", saved.as_ref().err());
         match saved {
-            Ok(is_holder) => {
-                (self.lease_until, self.saving) = (now + leases.seconds, Backoff::default());
+            Ok(None) => return false,
+            Ok(Some(until)) => {
+                (self.lease_until, self.saving) = (until, Backoff::default());
                 (self.is_changed, self.news_since, self.has_sent) = (false, None, false);
                 (self.saved_until, self.has_progress) = (self.lease_until, false);
                 self.pass_on_progress();
-                return is_holder;
             }
             Err(error) => {
                 let pause_max = leases.seconds / if leases.is_alone() { 2 } else { 12 };
@@ -392,8 +402,8 @@ impl<'a> Holder<'a> {
         };
         // The next holder sends the messages that have no answer by then.
         let _ = tokio::time::timeout(LAST_ANSWERS, last_answers).await;
-        let (tenant, now) = (&self.tenant.id, self.shared.now());
-        if let Err(error) = self.shared.leases.save(tenant, &self.state, now).await {
+        let tenant = &self.tenant.id;
+        if let Err(error) = self.shared.leases.save(tenant, &self.state, 0).await {
             tracing::warn!(%tenant, %error, "failed to save the final rule state");
         }
     }

@@ -232,22 +232,24 @@ impl Leases {
         }
     }
 
-    /// Saves the state, and sets the end of the lease. Returns false if another process holds the
-    /// lease. Cost: two requests. Errors: those of the store.
+    /// Saves the state, with a lease that ends `seconds` after its turn has come. Returns this end, or None
+    /// if another process holds the lease. Cost: two requests. Errors: those of the store.
     pub(crate) async fn save(
         &self,
         tenant: &TenantId,
         state: &TenantState,
-        until: u32,
-    ) -> Result<bool> {
+        seconds: u32,
+    ) -> Result<Option<u32>> {
         let path = self.path(tenant)?;
         let save = async {
+            let until = time::now(&*self.clock) + seconds;
             // The version is read each time. After a write without an answer, nobody knows it.
             let object = swap::read(&*self.store, &path).await?;
             if object.as_ref().is_some_and(|object| self.is_of_other(&path, &object.bytes)) {
-                return Ok(false);
+                return Ok(None);
             }
-            Ok(self.write(&path, state, until, object.map(|it| it.version)).await? == Swap::Done)
+            let swap = self.write(&path, state, until, object.map(|it| it.version)).await?;
+            Ok((swap == Swap::Done).then_some(until))
         };
         self.in_turn(in_time(save)).await
     }
@@ -378,6 +380,18 @@ mod tests {
         assert_eq!(futures::future::try_join_all(all).await.unwrap().len(), 10 * CONCURRENT_MAX);
     }
 
+    #[tokio::test]
+    async fn the_wait_for_a_turn_does_not_shorten_the_lease() {
+        let (cluster, tenant, state) = (Cluster::new(), tenant(), one_rule());
+        let leases = cluster.start(Some("a"));
+        let all_turns = leases.turns.acquire_many(CONCURRENT_MAX as u32).await.unwrap();
+        let mut saving = pin!(leases.save(&tenant, &state, 120));
+        assert!(futures::poll!(&mut saving).is_pending());
+        cluster.set_time(500);
+        drop(all_turns);
+        assert_eq!(saving.await.unwrap(), Some(620));
+    }
+
     fn one_rule() -> TenantState {
         let mut state = TenantState::default();
         state.listing.rules.push(Arc::new(RuleState::new(rule("alert: A, changes: {}"))));
@@ -397,14 +411,14 @@ mod tests {
         let cluster = Cluster::new();
         let (a, b) = (cluster.start(Some("a")), cluster.start(Some("b")));
         assert_eq!(take(&a, FIRST).await, Some(0));
-        assert!(a.save(&tenant(), &one_rule(), 200).await.unwrap());
+        assert_eq!(a.save(&tenant(), &one_rule(), 200).await.unwrap(), Some(200));
         assert_eq!(b.listing(&tenant()).await.unwrap().rules.len(), 1);
         assert_eq!(b.tenants().await.unwrap(), [tenant()]);
         cluster.set_time(199);
         assert_eq!(take(&b, FIRST).await, None);
         cluster.set_time(200);
         assert_eq!(take(&b, LATER).await, Some(1));
-        assert!(!a.save(&tenant(), &TenantState::default(), 900).await.unwrap());
+        assert_eq!(a.save(&tenant(), &TenantState::default(), 900).await.unwrap(), None);
         a.remove(&tenant()).await.unwrap();
         assert_eq!(a.listing(&tenant()).await.unwrap().rules.len(), 1);
         b.remove(&tenant()).await.unwrap();
@@ -416,9 +430,9 @@ mod tests {
         for name in [None, Some("a")] {
             let cluster = Cluster::new();
             let (old, new) = (cluster.start(name), cluster.start(name));
-            assert!(old.save(&tenant(), &one_rule(), 120).await.unwrap());
+            assert_eq!(old.save(&tenant(), &one_rule(), 120).await.unwrap(), Some(120));
             assert_eq!(take(&new, FIRST).await, Some(1));
-            assert!(!old.save(&tenant(), &one_rule(), 120).await.unwrap());
+            assert_eq!(old.save(&tenant(), &one_rule(), 120).await.unwrap(), None);
             assert_eq!(take(&old, LATER).await, None);
         }
     }
