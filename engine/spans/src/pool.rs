@@ -10,25 +10,28 @@ use arrow::{
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-/// The number of a string, and enough of it to recognise a short one. With thousands of pools, reading
-/// the string itself misses the CPU cache twice.
+/// The number of a string, and enough of it to recognise a short one. With thousands of pools, each
+/// further read misses the CPU cache.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    mark: Mark,
+    /// See [`mark_of`]. The mark of a long string also has its start in the pool, in the high half.
+    mark: u64,
+    length: u32,
     id: u32,
 }
 
-/// The length of a string, and bytes from both its ends. Up to [`MARKED_BYTES`], that is all of it.
-type Mark = [u32; 3];
 const MARKED_BYTES: usize = 8;
 
+/// Returns all bytes of a string of up to [`MARKED_BYTES`], and the last four of a longer one.
 #[inline(always)]
-fn mark_of(value: &[u8]) -> Mark {
+fn mark_of(value: &[u8]) -> u64 {
+    let number = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
     match (value.first_chunk(), value.last_chunk()) {
-        (Some(first), Some(last)) => {
-            [value.len() as u32, u32::from_le_bytes(*first), u32::from_le_bytes(*last)]
+        (Some(first), Some(last)) if value.len() <= MARKED_BYTES => {
+            number(first) << 32 | number(last)
         }
-        _ => [value.len() as u32, value.iter().fold(0, |all, &byte| all << 8 | u32::from(byte)), 0],
+        (_, Some(last)) => number(last),
+        _ => value.iter().fold(0, |all, &byte| all << 8 | u64::from(byte)),
     }
 }
 
@@ -86,8 +89,10 @@ impl Pool {
     /// so that one is compared first, without hashing.
     #[inline]
     pub fn intern(&mut self, value: &[u8]) -> u32 {
-        let mark = mark_of(value);
-        let entry = self.entry_of(value, mark).unwrap_or_else(|| self.add(value, mark));
+        let entry = match self.entry_of(value) {
+            Some(&entry) => entry,
+            None => self.add(value),
+        };
         self.last = Some(entry);
         entry.id
     }
@@ -95,21 +100,36 @@ impl Pool {
     /// Returns the number of `value` if the pool has it.
     #[inline]
     pub fn find(&self, value: &[u8]) -> Option<u32> {
-        self.entry_of(value, mark_of(value)).map(|entry| entry.id)
+        self.entry_of(value).map(|entry| entry.id)
     }
 
-    #[inline]
-    fn entry_of(&self, value: &[u8], mark: Mark) -> Option<Entry> {
-        let is_wanted = |it: &Entry| {
-            it.mark == mark && (value.len() <= MARKED_BYTES || is_same(self.get(it.id), value))
-        };
-        self.last
-            .filter(is_wanted)
-            .or_else(|| self.table.find(self.hasher.hash_one(value), is_wanted).copied())
+    #[inline(always)]
+    fn entry_of(&self, value: &[u8]) -> Option<&Entry> {
+        let mark = mark_of(value);
+        match &self.last {
+            Some(last) if self.is_entry_of(last, value, mark) => Some(last),
+            _ => {
+                self.table.find(self.hasher.hash_one(value), |it| self.is_entry_of(it, value, mark))
+            }
+        }
     }
 
-    fn add(&mut self, value: &[u8], mark: Mark) -> Entry {
-        let (hash, entry) = (self.hasher.hash_one(value), Entry { mark, id: self.len() as u32 });
+    #[inline(always)]
+    fn is_entry_of(&self, entry: &Entry, value: &[u8], mark: u64) -> bool {
+        entry.length as usize == value.len()
+            && if value.len() <= MARKED_BYTES {
+                entry.mark == mark
+            } else {
+                entry.mark as u32 == mark as u32
+                    && is_same(&self.bytes[(entry.mark >> 32) as usize..][..value.len()], value)
+            }
+    }
+
+    fn add(&mut self, value: &[u8]) -> Entry {
+        let start = if value.len() <= MARKED_BYTES { 0 } else { self.bytes.len() as u64 };
+        let (mark, length) = (start << 32 | mark_of(value), value.len() as u32);
+        let (hash, entry) =
+            (self.hasher.hash_one(value), Entry { mark, length, id: self.len() as u32 });
         self.bytes.extend_from_slice(value);
         self.offsets.push(
             i32::try_from(self.bytes.len())
@@ -184,6 +204,18 @@ mod tests {
                 other[at] = 8;
                 assert!(!is_same(&bytes, &other), "byte {at} of {length}");
             }
+        }
+    }
+
+    #[test]
+    fn strings_that_differ_in_one_byte_get_different_numbers() {
+        let with =
+            |length: usize, at: usize| Vec::from_iter((0..length).map(|it| u8::from(it == at)));
+        let all =
+            Vec::from_iter((0..40).flat_map(|length| (0..=length).map(move |at| with(length, at))));
+        let mut pool = Pool::default();
+        for _ in 0..2 {
+            (0..).zip(&all).for_each(|(id, value)| assert_eq!(pool.intern(value), id, "{value:?}"));
         }
     }
 

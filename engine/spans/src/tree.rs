@@ -214,11 +214,15 @@ const NO_PARENT: u32 = u32::MAX;
 #[derive(Default)]
 struct Scratch {
     by_id: Vec<(i64, Role, u32)>,
+    /// A hash table of nodes by their ids.
+    slots: Vec<u32>,
     parents: Vec<u32>,
-    first_child: Vec<u32>,
-    next_sibling: Vec<u32>,
+    /// The nodes, each after its parent.
+    downward: Vec<u32>,
+    /// The rows of each subtree, and those that its root and the children so far take.
+    sizes: Vec<u32>,
+    taken: Vec<u32>,
     position: Vec<u32>,
-    stack: Vec<u32>,
 }
 
 /// Returns the sort key of siblings.
@@ -306,6 +310,41 @@ fn leave_out_poorer_copies(twins: &mut Vec<(SpanContent, Node)>) {
 /// server span is the client span, and the parent of any other span is the server span. If parents
 /// form a cycle, the earliest span of the cycle loses its parent.
 fn link_parents(nodes: &[Node], scratch: &mut Scratch) {
+    if link_by_distinct_ids(nodes, scratch).is_none() {
+        link_by_shared_ids(nodes, scratch);
+    }
+    cut_cycles(&mut scratch.parents);
+}
+
+/// Returns None if two spans have the same id, or if the hashes of the ids collide too often.
+fn link_by_distinct_ids(nodes: &[Node], scratch: &mut Scratch) -> Option<()> {
+    const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+    let Scratch { slots, parents, .. } = scratch;
+    let (length, mut probes) = ((3 * nodes.len()).next_power_of_two().max(2), 8 * nodes.len());
+    let mut slot_of = |slots: &[u32], id: i64| {
+        let mut at = ((id as u64).wrapping_mul(HASH_FACTOR) >> (64 - length.ilog2())) as usize;
+        while nodes.get(slots[at] as usize).is_some_and(|other| other.span_id != id) {
+            (at, probes) = ((at + 1) & (length - 1), probes.checked_sub(1)?);
+        }
+        Some(at)
+    };
+    slots.clear();
+    slots.resize(length, NO_PARENT);
+    for (at, node) in (0..).zip(nodes) {
+        let slot = slot_of(slots, node.span_id)?;
+        if std::mem::replace(&mut slots[slot], at) != NO_PARENT {
+            return None;
+        }
+    }
+    parents.clear();
+    for (at, node) in (0..).zip(nodes) {
+        let found = slots[slot_of(slots, node.parent_span_id)?];
+        parents.push(if node.parent_span_id == 0 || found == at { NO_PARENT } else { found });
+    }
+    Some(())
+}
+
+fn link_by_shared_ids(nodes: &[Node], scratch: &mut Scratch) {
     let by_id = &mut scratch.by_id;
     by_id.clear();
     by_id.extend(
@@ -318,7 +357,6 @@ fn link_parents(nodes: &[Node], scratch: &mut Scratch) {
             if node.parent_span_id == 0 { NO_PARENT } else { find_parent(nodes, by_id, at) };
         scratch.parents.push(parent);
     }
-    cut_cycles(&mut scratch.parents);
 }
 
 /// The kinds that matter if several spans have the same id.
@@ -372,9 +410,9 @@ fn cut_cycles(parents: &mut [u32]) {
         return;
     }
     let mut state = vec![NEW; parents.len()];
+    let mut path = Vec::new();
     for first in 0..parents.len() {
         let mut at = first;
-        let mut path = Vec::new();
         while state[at] == NEW {
             state[at] = OPEN;
             path.push(at);
@@ -391,57 +429,51 @@ fn cut_cycles(parents: &mut [u32]) {
             let earliest = path[start..].iter().copied().min().unwrap_or(at);
             parents[earliest] = NO_PARENT;
         }
-        for member in path {
+        for member in path.drain(..) {
             state[member] = DONE;
         }
     }
 }
 
+/// Appends the rows of a trace, and leaves the position of each node in `scratch.position`.
 fn emit_pre_order(order: &mut SpanOrder, nodes: &[Node], scratch: &mut Scratch) {
-    let Scratch { parents, first_child, next_sibling, position, stack, .. } = scratch;
-    for list in [&mut *first_child, next_sibling, position] {
+    let Scratch { parents, downward, sizes, taken, position, .. } = scratch;
+    // One more node stands for the parent of those that have none.
+    let (top, base) = (nodes.len(), order.rows.len());
+    let parent_of = |at: usize| (parents[at] as usize).min(top);
+    for (list, own, of_top) in [(&mut *sizes, 0, 1), (taken, 1, 0), (position, 0, base as u32)] {
         list.clear();
-        list.resize(nodes.len(), NO_PARENT);
+        list.resize(top, own);
+        list.push(of_top);
     }
-    stack.clear();
-    // A stack returns its entries in reverse. So the spans without a parent are pushed from the
-    // latest to the earliest. Children are put in front of their sibling list, also from the latest
-    // on, so that each list begins with the earliest.
-    for at in (0..nodes.len()).rev() {
-        match parents[at] {
-            NO_PARENT => stack.push(at as u32),
-            parent => {
-                next_sibling[at] = first_child[parent as usize];
-                first_child[parent as usize] = at as u32;
-            }
+    downward.clear();
+    for first in 0..top {
+        let (from, mut at) = (downward.len(), first);
+        while sizes[at] == 0 {
+            sizes[at] = 1;
+            downward.push(at as u32);
+            at = parent_of(at);
         }
+        downward[from..].reverse();
     }
-    let base = order.rows.len() as u32;
-    while let Some(at) = stack.pop() {
-        let here = order.rows.len() as u32;
-        position[at as usize] = here;
-        order.rows.push(nodes[at as usize].row);
-        order.parent_distance.push(match parents[at as usize] {
-            NO_PARENT => TOP,
-            parent => (here - position[parent as usize]) as i32,
-        });
-        order.descendants.push(0);
-        let from = stack.len();
-        let mut child = first_child[at as usize];
-        while child != NO_PARENT {
-            stack.push(child);
-            child = next_sibling[child as usize];
-        }
-        stack[from..].reverse();
+    for &at in downward.iter().rev() {
+        sizes[parent_of(at as usize)] += sizes[at as usize];
     }
-    // From the last row to the first, so that each count is complete before it is added to the
-    // parent's.
-    for here in (base as usize + 1..order.rows.len()).rev() {
-        let distance = order.parent_distance[here];
-        if distance > 0 {
-            let below = order.descendants[here] + 1;
-            order.descendants[here - distance as usize] += below;
-        }
+    // A node lies behind its parent by the subtrees of its earlier siblings.
+    for (at, size) in sizes[..top].iter().enumerate() {
+        position[at] = taken[parent_of(at)];
+        taken[parent_of(at)] += size;
+    }
+    order.rows.resize(base + top, (0, 0));
+    order.parent_distance.resize(base + top, TOP);
+    order.descendants.resize(base + top, 0);
+    for at in downward.iter().map(|&at| at as usize) {
+        let (distance, parent) = (position[at], parent_of(at));
+        position[at] += position[parent];
+        let here = position[at] as usize;
+        order.rows[here] = nodes[at].row;
+        order.parent_distance[here] = if parent == top { TOP } else { distance as i32 };
+        order.descendants[here] = sizes[at] as i32 - 1;
     }
 }
 
