@@ -313,7 +313,7 @@ impl Remainder<'_> {
         });
         let read = |page| PageRead { batch: batch.clone(), page };
         Ok(SpanPages {
-            cost: self.query.cost_of(&pages),
+            cost: self.query.cost_of(&pages) + SpanQuery::shape_cost_of(&pages),
             pages: pages.into_iter().map(read).collect(),
             ..own
         })

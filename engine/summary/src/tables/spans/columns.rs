@@ -36,6 +36,8 @@ pub(super) struct ServiceColumns {
     pub(super) columns: Vec<(Box<str>, Box<[u8]>)>,
     /// They refer to positions in `columns`.
     pub(super) shapes: Vec<StoredShape>,
+    /// The rows of each shape as it is stored. Positions begin again with each.
+    pub(super) shape_rows: Vec<u32>,
     pub(super) rows: usize,
 }
 
@@ -58,12 +60,12 @@ impl ServiceColumns {
                 Box::<[u8]>::from(bytes.transpose()?.unwrap_or_default()),
             ));
         }
-        let shapes = header.shapes(&numbers)?;
+        let (shapes, shape_rows) = header.shapes(&numbers)?;
         let rows: usize = shapes.iter().map(|it| it.0).sum();
         if !(1..=PAGE_ROWS_MAX).contains(&(rows as u64)) {
             return Err(corrupt());
         }
-        Ok(Self { columns, shapes, rows })
+        Ok(Self { columns, shapes, shape_rows, rows })
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -72,7 +74,7 @@ impl ServiceColumns {
             .shapes
             .iter()
             .map(|it| size_of_val(it) + it.1.capacity() * size_of::<(usize, u32)>());
-        size_of::<Self>() + columns.chain(shapes).sum::<usize>()
+        size_of::<Self>() + size_of_val(&*self.shape_rows) + columns.chain(shapes).sum::<usize>()
     }
 
     pub(super) fn position_of(&self, column: &str) -> Option<usize> {
@@ -125,7 +127,7 @@ impl ServiceColumns {
     }
 
     pub(super) fn positions(&self) -> Result<Vec<u64>> {
-        let mut positions = Positions::new(self.reader(POSITIONS)?, &self.shapes);
+        let mut positions = Positions::new(self.reader(POSITIONS)?, &self.shape_rows);
         (0..self.rows).map(|row| positions.at(row)).collect()
     }
 }

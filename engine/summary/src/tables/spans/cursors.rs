@@ -3,7 +3,7 @@
 
 use skein_base::error::Result;
 
-use super::page::{INLINE, StoredShape};
+use super::page::INLINE;
 use crate::rollup::{
     bytes::{Reader, corrupt},
     key::read_value,
@@ -21,11 +21,17 @@ fn next_word(from: &Reader<'_>) -> Option<u64> {
 #[inline]
 pub(super) fn skip_numbers(from: &mut Reader<'_>, mut count: usize) -> Result<()> {
     // A word may end within a varint, whose rest then counts as one.
-    while count > 8
+    while count > 0
         && let Some(word) = next_word(from)
     {
-        count -= (!word & HIGH_BITS).count_ones() as usize;
-        from.0 = &from.0[8..];
+        // Each byte gets the number of varints that have ended up to it.
+        let ended = ((!word & HIGH_BITS) >> 7).wrapping_mul(LOW_BITS);
+        if (ended >> 56) as usize >= count {
+            let enough = ((ended | HIGH_BITS) - count as u64 * LOW_BITS) & HIGH_BITS;
+            from.0 = &from.0[enough.trailing_zeros() as usize / 8 + 1..];
+            return Ok(());
+        }
+        (from.0, count) = (&from.0[8..], count - (ended >> 56) as usize);
     }
     (0..count).try_for_each(|_| from.number::<u64>().map(drop))
 }
@@ -102,15 +108,15 @@ fn signed_sum(word: u64) -> i64 {
 
 pub(super) struct Positions<'a> {
     from: Reader<'a>,
-    later_shapes: std::slice::Iter<'a, StoredShape>,
+    later_shapes: std::slice::Iter<'a, u32>,
     shape_end: usize,
     next_row: usize,
     last: u64,
 }
 
 impl<'a> Positions<'a> {
-    pub(super) fn new(from: Reader<'a>, shapes: &'a [StoredShape]) -> Self {
-        Self { from, later_shapes: shapes.iter(), shape_end: 0, next_row: 0, last: 0 }
+    pub(super) fn new(from: Reader<'a>, shape_rows: &'a [u32]) -> Self {
+        Self { from, later_shapes: shape_rows.iter(), shape_end: 0, next_row: 0, last: 0 }
     }
 
     #[inline]
@@ -118,7 +124,7 @@ impl<'a> Positions<'a> {
         let mut first = self.next_row;
         while row >= self.shape_end {
             (first, self.last) = (self.shape_end, 0);
-            self.shape_end += self.later_shapes.next().ok_or_else(corrupt)?.0;
+            self.shape_end += *self.later_shapes.next().ok_or_else(corrupt)? as usize;
         }
         skip_numbers(&mut self.from, first - self.next_row)?;
         self.next_row = row + 1;
@@ -138,7 +144,7 @@ mod tests {
 
     #[test]
     fn skipping_rows_does_not_change_the_later_ones() -> Result<()> {
-        let (mut random, shapes) = (Random::new(1), vec![(20, Vec::new()); 50]);
+        let (mut random, shapes) = (Random::new(1), [20; 50]);
         let (mut bytes, mut expected) = ([Vec::new(), Vec::new()], Vec::new());
         let (mut second, mut position) = (0_u64, 0);
         for row in 0..1_000_u64 {

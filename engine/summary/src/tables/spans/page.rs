@@ -12,7 +12,9 @@ use skein_base::error::Result;
 use skein_catalog::segment::Section;
 
 use super::{
-    CLASSES, EXEMPLARS, PLAIN, POSITIONS, RESOURCES, SECONDS, dimension_hash,
+    CLASSES, EXEMPLARS, PLAIN, POSITIONS, RESOURCES, SECONDS,
+    cursors::skip_numbers,
+    dimension_hash,
     directory::{PageEntry, read_section, term_of, write_section},
     plain_column_of,
     service::SealedService,
@@ -194,6 +196,12 @@ fn append(body: &mut Vec<u8>, bytes: &[u8]) -> Section {
     Section { offset, bytes: bytes.len() as u64, crc: crc32fast::hash(bytes) }
 }
 
+/// Returns true for a column that no shape lists.
+fn is_fixed(column: &str) -> bool {
+    [POSITIONS, SECONDS, EXEMPLARS, CLASSES, DURATION].contains(&column)
+        || column.starts_with(PLAIN)
+}
+
 /// The place of a service's column.
 pub(super) struct ColumnPlace<'a> {
     pub(super) name: &'a str,
@@ -212,21 +220,34 @@ pub(super) struct ServiceHeader<'a> {
 }
 
 impl ServiceHeader<'_> {
-    /// `numbers` has the new number of each column, or None to leave it out. Errors: `Data`.
-    pub(super) fn shapes(&self, numbers: &[Option<usize>]) -> Result<Vec<StoredShape>> {
-        let (mut from, mut shapes) = (Reader(self.shapes), Vec::new());
+    /// `numbers` has the new number of each column, or None to leave it out. Returns the shapes, with
+    /// neighbours joined that differ only in the other columns, and the rows of each stored shape.
+    /// Errors: `Data`.
+    pub(super) fn shapes(&self, numbers: &[Option<usize>]) -> Result<(Vec<StoredShape>, Vec<u32>)> {
+        let is_in_shapes = |at: &usize| numbers[*at].is_some() && !is_fixed(self.columns[*at].name);
+        let end = (0..numbers.len()).rfind(is_in_shapes).map_or(0, |last| last + 1);
+        let (mut from, mut shapes, mut sizes) =
+            (Reader(self.shapes), Vec::<StoredShape>::new(), Vec::new());
+        let mut columns = Vec::new();
         while !from.0.is_empty() {
-            let (rows, mut columns, mut column) = (from.number::<u32>()?, Vec::new(), 0_usize);
-            for _ in 0..from.number::<usize>()? {
-                column = column.saturating_add(from.number()?);
+            let (rows, mut left, mut column) = (from.number::<u32>()?, from.number::<u32>()?, 0);
+            columns.clear();
+            while left > 0 && column < end {
+                column = usize::saturating_add(column, from.number()?);
                 let code: u32 = from.number()?;
                 if let Some(number) = *numbers.get(column).ok_or_else(corrupt)? {
                     columns.push((number, code));
                 }
+                left -= 1;
             }
-            shapes.push((rows as usize, columns));
+            skip_numbers(&mut from, 2 * left as usize)?;
+            match shapes.last_mut() {
+                Some(last) if last.1 == columns => last.0 += rows as usize,
+                _ => shapes.push((rows as usize, columns.clone())),
+            }
+            sizes.push(rows);
         }
-        Ok(shapes)
+        Ok((shapes, sizes))
     }
 }
 

@@ -42,7 +42,7 @@ impl<'a> CountedRows<'a> {
         Ok(match counted {
             Counted::StartingIn(wanted) => Self::StartingIn(seconds, wanted),
             Counted::ByPosition(tester) => {
-                let positions = Positions::new(service.reader(POSITIONS)?, &service.shapes);
+                let positions = Positions::new(service.reader(POSITIONS)?, &service.shape_rows);
                 Self::ByPosition(seconds, positions, tester)
             }
         })

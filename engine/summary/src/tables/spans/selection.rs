@@ -41,6 +41,8 @@ const GAP_BYTES_MAX: u64 = 8 << 10;
 const CACHED_ONE_IN: u64 = 3;
 /// A row whose exact duration is a dimension costs as much as this many others.
 const DURATION_ROW_COST: u64 = 16;
+/// Decoding so many stored bytes of a page's header costs as much as scanning a span.
+const HEADER_BYTES_PER_SPAN: u64 = 4;
 
 /// The rows and columns that a query needs from span tables.
 #[derive(Debug, Clone)]
@@ -116,6 +118,12 @@ impl SpanQuery {
     pub fn cost_of(&self, pages: &[ChosenPage]) -> u64 {
         let rows: u64 = pages.iter().map(|page| page.rows).sum();
         rows * if self.has_key_per_row() { DURATION_ROW_COST } else { 1 } / 2
+    }
+
+    /// Estimates the further work for the shapes of `pages`. With many optional keys, most rows have a
+    /// shape of their own.
+    pub fn shape_cost_of(pages: &[ChosenPage]) -> u64 {
+        pages.iter().map(|page| page.header.bytes).sum::<u64>() / HEADER_BYTES_PER_SPAN
     }
 
     /// Extends `seconds` to the slots in which spans are added up.

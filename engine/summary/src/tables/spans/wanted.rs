@@ -85,21 +85,24 @@ impl WantedRows {
     /// Prepares about `tests` tests.
     pub(super) fn tester(&self, tests: u64) -> RowTester<'_> {
         let ranges: usize = self.0.iter().map(|it| it.hidden.ranges().len()).sum();
-        RowTester { runs: &self.0, hidden: (tests > ranges as u64).then(|| self.hidden_bits()) }
+        let seconds = self.0.first().map(|first| &*first.seconds);
+        let seconds = seconds.filter(|&first| self.0.iter().all(|it| *it.seconds == *first));
+        let bits = seconds.filter(|_| tests > ranges as u64).map(|it| (self.visible_bits(), it));
+        RowTester { runs: &self.0, bits }
     }
 
-    fn hidden_bits(&self) -> Vec<u64> {
+    fn visible_bits(&self) -> Vec<u64> {
         let mut words =
             vec![0_u64; self.0.last().map_or(0, Run::end_position).div_ceil(64) as usize];
         for run in &self.0 {
             let position = |row: u64| {
                 run.first_position + row.clamp(run.rows.start, run.rows.end) - run.rows.start
             };
-            for rows in run.hidden.ranges() {
+            for rows in std::iter::once(&run.rows).chain(run.hidden.ranges()) {
                 let (mut from, end) = (position(rows.start), position(rows.end));
                 while from < end {
                     let count = (64 - from % 64).min(end - from);
-                    words[from as usize / 64] |= (u64::MAX >> (64 - count)) << (from % 64);
+                    words[from as usize / 64] ^= (u64::MAX >> (64 - count)) << (from % 64);
                     from += count;
                 }
             }
@@ -111,20 +114,25 @@ impl WantedRows {
 /// Tests whether rows are wanted.
 pub(super) struct RowTester<'a> {
     runs: &'a [Run],
-    /// A bit per position. For few tests, searching the deletion vectors is cheaper than making it.
-    hidden: Option<Vec<u64>>,
+    /// A bit for each visible position, and the seconds of all runs. None if these differ, and for few
+    /// tests, where searching the deletion vectors is cheaper.
+    bits: Option<(Vec<u64>, &'a Ranges)>,
 }
 
 impl RowTester<'_> {
     #[inline]
     pub(super) fn has(&self, position: u64, second: u64) -> bool {
+        let Some((words, seconds)) = &self.bits else { return self.search(position, second) };
+        words.get(position as usize / 64).is_some_and(|word| (word >> (position % 64)) & 1 == 1)
+            && seconds.contains(second)
+    }
+
+    fn search(&self, position: u64, second: u64) -> bool {
         let run = self.runs[..self.runs.partition_point(|it| it.first_position <= position)].last();
-        let Some(run) = run.filter(|it| position < it.end_position()) else { return false };
-        let is_hidden = match &self.hidden {
-            Some(words) => (words[position as usize / 64] >> (position % 64)) & 1 == 1,
-            None => run.hidden.contains(position - run.first_position + run.rows.start),
-        };
-        !is_hidden && run.seconds.contains(second)
+        run.filter(|it| position < it.end_position()).is_some_and(|run| {
+            run.seconds.contains(second)
+                && !run.hidden.contains(position - run.first_position + run.rows.start)
+        })
     }
 }
 
