@@ -33,6 +33,17 @@ pub struct Kept {
 }
 
 impl Kept {
+    /// Returns the traces whose time has not run out.
+    pub fn running(&self, now_unix_nano: u64) -> impl Iterator<Item = &KeptId> {
+        self.traces.iter().filter(move |it| it.until_unix_nano > now_unix_nano)
+    }
+
+    /// Returns true if a trace that was kept until `end` must have been released since. A list that was
+    /// never written proves nothing: a copy of the store may not have reached it yet.
+    pub fn lacks_end(&self, end: u64) -> bool {
+        self.version != BlockId::default() && self.traces.iter().all(|it| it.until_unix_nano != end)
+    }
+
     fn add(&mut self, tenant: &TenantId, entry: KeptId, now_unix_nano: u64) -> Result<()> {
         let KeptId { id, until_unix_nano } = entry;
         if self.traces.iter().any(|kept| kept.id == id && kept.until_unix_nano > until_unix_nano) {

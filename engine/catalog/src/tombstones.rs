@@ -26,6 +26,9 @@ struct Stored {
     levels: String,
     /// Encoded like `hashes`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
+    arrivals: String,
+    /// Encoded like `hashes`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     restored: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     times: Option<Ranges>,
@@ -42,6 +45,9 @@ pub struct Tombstones {
     /// Copying a trace raises its level, so a block below this one is older than the masked copy. Empty
     /// for deletions, and for the masks of earlier versions.
     pub levels: Vec<u8>,
+    /// Like `levels`, for the earliest arrival among these blocks, which no copy lowers. A block that
+    /// expired before the mask can have a higher level. Empty before version 0.6.0.
+    pub arrivals: Vec<u64>,
     /// The hashes of the traces that a partial or unfinished undo has brought back, ascending.
     pub restored: Vec<u64>,
     /// The Unix seconds for which the request has left no Tempo block. None if version 0.4.0 finished it.
@@ -66,6 +72,7 @@ impl Tombstones {
         let stored = Stored {
             hashes: encode(&self.hashes),
             levels: BASE64.encode(&self.levels),
+            arrivals: encode(&self.arrivals),
             restored: encode(&self.restored),
             times: self.times.clone(),
             next_serial: self.next_serial,
@@ -87,6 +94,7 @@ impl Tombstones {
             Some(Self {
                 hashes: decode(&stored.hashes)?,
                 levels: BASE64.decode(stored.levels).ok()?,
+                arrivals: decode(&stored.arrivals)?,
                 restored: decode(&stored.restored)?,
                 times: stored.times,
                 next_serial: stored.next_serial,

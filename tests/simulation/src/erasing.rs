@@ -48,7 +48,7 @@ impl Simulation {
         self.change_kept(id, None);
     }
 
-    fn change_kept(&mut self, id: u128, until: Option<u64>) {
+    pub fn change_kept(&mut self, id: u128, until: Option<u64>) {
         self.note(format!("  trace {id:x} until {:?}", until.map(shown)));
         let (tenant, store, now) =
             (self.tenant().id.clone(), self.bucket.reliable(), self.time.now_unix_nano());

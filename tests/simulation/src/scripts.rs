@@ -39,6 +39,8 @@ pub enum Script {
     ClockJump,
     /// The list of kept traces is corrupt when their block is due for downsampling.
     CorruptKeptList,
+    /// A restore brings back a block from before its trace was kept for a shorter time.
+    RestoredBlockOfShortenedKeep,
     /// A patch loses its meta while the manifest still calls it unpublished.
     LostMetaOfNewPatch,
     /// The manifest is lost when all downsampled spans are in a patch of late spans.
@@ -77,6 +79,10 @@ pub enum Script {
     MoveWithErasures,
     /// An open deletion is cancelled between the two copies.
     MoveWithCancellation,
+    /// Like `MoveWithCancellation`, but the request is a mask, and the first copy has its blocks.
+    MoveWithCancelledMask,
+    /// The first copy has a downsampled block that expires. Then a late span of its trace is masked.
+    MoveWithBlockThatExpiredBeforeMask,
     /// An old copy overwrites the store, including its manifest, after a deletion.
     OldCopyOverStore,
     /// The blocks and the catalog return to their state before an erasure.
@@ -139,9 +145,10 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 53] = [
         Self::ClockJump,
         Self::CorruptKeptList,
+        Self::RestoredBlockOfShortenedKeep,
         Self::LostMetaOfNewPatch,
         Self::LostManifestWithLatePatch,
         Self::KilledRestore,
@@ -161,6 +168,8 @@ impl Script {
         Self::SecondProcess,
         Self::MoveWithErasures,
         Self::MoveWithCancellation,
+        Self::MoveWithCancelledMask,
+        Self::MoveWithBlockThatExpiredBeforeMask,
         Self::OldCopyOverStore,
         Self::ExactRollback,
         Self::ExpiredObjects,
@@ -265,12 +274,12 @@ impl Script {
                 }
                 assert_eq!(world.tenant().erased.len(), 2);
             }
-            Self::MoveWithCancellation => take(
+            Self::MoveWithCancellation | Self::MoveWithCancelledMask => take(
                 world,
                 &[
                     send,
                     Index,
-                    erase(false, false),
+                    erase(self == Self::MoveWithCancelledMask, false),
                     Pass(Nanos(MINUTE)),
                     BeginMove,
                     Cancel,
@@ -397,6 +406,26 @@ impl Script {
             }
             Self::CorruptKeptList => {
                 take(world, &[send, Keep, Corrupt(Target::Kept), PassRetention, Repair]);
+            }
+            Self::RestoredBlockOfShortenedKeep => {
+                take(world, &[Send(Traffic::Errors), Send(Traffic::Errors), Index]);
+                let (id, now) = (*world.tenant().traces.keys().next().unwrap(), world.now());
+                world.change_kept(id, Some(now + 90 * DAY));
+                world.take(PassRetention);
+                world.change_kept(id, Some(now + 5 * DAY));
+                let wrong = Policy { errors: None, ..KEEPING_ERRORS };
+                take(world, &[Mistake(wrong), hours(3), UndoMistake, hours(30 * 24)]);
+            }
+            Self::MoveWithBlockThatExpiredBeforeMask => {
+                take(world, &[Send(Traffic::Errors), Index, hours(19 * 24), BeginMove]);
+                let id = *world.tenant().traces.keys().next().unwrap();
+                world.take(hours(4 * 24));
+                world.send_late_to(&[id], false);
+                world.subject = Some(id);
+                let mask = Erasure { is_mask: true, is_by_query: false, is_of_subject: true };
+                take(world, &[Index, Erase(mask), hours(3), hours(3), hours(3)]);
+                assert_eq!(world.tenant().erased.len(), 1);
+                world.take(EndMove);
             }
             Self::LostMetaOfNewPatch => {
                 take(world, &[send, Flush, SendLate(Late::Any), Index]);

@@ -19,7 +19,7 @@ use super::{Poller, try_all};
 use crate::{
     BlockMeta,
     cancellation::prefix,
-    deletions::{self, Action, Receipt},
+    deletions::{self, Action, Deletion, Receipt},
     manifest::{IndexSegment, Manifest},
     ranges::Ranges,
     records::{unless_damaged, written_unix_nano},
@@ -36,7 +36,7 @@ pub(super) type Records = BTreeMap<BlockId, ObjectMeta>;
 /// The tombstones that were used last. An entry holds while a listing shows the same object.
 pub(super) type TombstoneCache = HashMap<BlockId, (ObjectMeta, Arc<Tombstones>)>;
 
-/// A finished request that is in force, or may be.
+/// A finished request that is in force or may be, or a mask that was undone.
 #[derive(Default)]
 pub(super) struct Erasure {
     id: BlockId,
@@ -47,12 +47,31 @@ pub(super) struct Erasure {
     /// Ingesters have kept [resent spans](crate::erased) out of the blocks that arrived later.
     pub(super) until_unix_nano: u64,
     is_mask: bool,
+    /// True if it forbids no trace, and only the blocks that it wrote are outdated.
+    pub(super) is_undone: bool,
     receipt: Receipt,
 }
 
 impl Erasure {
+    /// Returns None unless the request is a mask that has written blocks, and whose undo has finished.
+    fn undone(Deletion { id, action, receipt, .. }: Deletion) -> Option<Self> {
+        let until_unix_nano = receipt.undo?.finished_unix_nano?;
+        let receipt = Receipt { new_blocks: receipt.new_blocks, ..Receipt::default() };
+        (action != Action::Delete && !receipt.new_blocks.is_empty()).then(|| Self {
+            id,
+            tombstones: Some(Arc::default()),
+            until_unix_nano,
+            is_undone: true,
+            receipt,
+            ..Self::default()
+        })
+    }
+
     /// Returns true if `block` has to be searched for the traces.
     pub(super) fn concerns(&self, block: &BlockMeta) -> bool {
+        if self.is_undone {
+            return self.receipt.new_blocks.contains(&block.id);
+        }
         // Tempo blocks are never indexed, so each start would open all that the request has left alone.
         let seconds = Ranges::seconds(block.min_start_unix_nano, block.max_end_unix_nano);
         let is_touched =
@@ -65,7 +84,9 @@ impl Erasure {
     /// Returns true if `block` must not have the trace at position `at` of the tombstones.
     pub(super) fn forbids(&self, block: &BlockMeta, at: usize) -> bool {
         let level = self.tombstones.as_ref().and_then(|it| it.levels.get(at));
-        let is_unmasked = level.is_some_and(|&level| block.compaction_level < u32::from(level));
+        let arrival = self.tombstones.as_ref().and_then(|it| it.arrivals.get(at));
+        let is_unmasked = level.is_some_and(|&level| block.compaction_level < u32::from(level))
+            || arrival.is_some_and(|&arrival| block.created_unix_nano < arrival);
         self.receipt.replaced_blocks.contains(&block.id)
             || block.created_unix_nano <= self.until_unix_nano && (!self.is_mask || is_unmasked)
     }
@@ -148,7 +169,7 @@ impl Poller {
             try_all(reads, self.metas_at_once).await?.into_iter().flatten().collect();
         erasures.sort_by_key(|it| it.id);
         let (mut cache, mut room) = (TombstoneCache::new(), CACHED_HASHES_MAX);
-        for erasure in &erasures {
+        for erasure in erasures.iter().filter(|it| !it.is_undone) {
             if let (Some(object), Some(stored)) = (erased.get(&erasure.id), &erasure.tombstones)
                 && let Some(left) = room.checked_sub(stored.hashes.len())
             {
@@ -160,8 +181,8 @@ impl Poller {
         Ok(erasures)
     }
 
-    /// `listed` describes the tombstones, or else the receipt. Returns None if the request was undone,
-    /// never had tombstones, or is open again and so treats all blocks itself.
+    /// `listed` describes the tombstones, or else the receipt. Returns None if the request is an undone
+    /// deletion, never had tombstones, or is open again and so treats all blocks itself.
     async fn read_erasure(
         &self,
         tenant: &TenantId,
@@ -175,7 +196,15 @@ impl Poller {
         let has_tombstones =
             listed.location == path || request.as_ref().is_some_and(|it| it.receipt.has_tombstones);
         if !has_tombstones || request.as_ref().is_some_and(|it| !it.receipt.is_in_force()) {
-            return Ok(None);
+            // An old copy of the store also brings back the open request, which hides its receipt.
+            let done = match request {
+                Some(open) if open.action != Action::Delete && !open.traces.is_empty() => {
+                    let read = deletions::read_at(store, &receipt_path, id).await;
+                    unless_damaged(store, &receipt_path, read).await?
+                }
+                done => done,
+            };
+            return Ok(done.and_then(Erasure::undone));
         }
         let cached = self.tenant(tenant).facts.lock().tombstones.get(&id).cloned();
         let tombstones = match cached {
@@ -198,7 +227,16 @@ impl Poller {
         };
         let ended = receipt.rewritten_unix_nano.filter(|_| is_mask).or(receipt.erased_unix_nano);
         let until_unix_nano = ended.unwrap_or_else(|| written_unix_nano(listed));
-        Ok(Some(Erasure { id, tombstones, lost_record, until_unix_nano, is_mask, receipt }))
+        let is_undone = false;
+        Ok(Some(Erasure {
+            id,
+            tombstones,
+            lost_record,
+            until_unix_nano,
+            is_mask,
+            is_undone,
+            receipt,
+        }))
     }
 }
 
@@ -216,11 +254,13 @@ mod tests {
             (true, &[2], 1, 10, 1, true),
             (true, &[2], 1, 10, 2, false),
             (true, &[2], 1, 11, 0, false),
+            (true, &[2], 1, 7, 2, true),
             (true, &[], 1, 10, 0, false),
             (true, &[], 9, 10, 0, true),
         ];
         for case @ (is_mask, levels, number, arrival, compaction_level, expected) in cases {
-            let tombstones = Tombstones { levels: levels.to_vec(), ..Tombstones::default() };
+            let (levels, arrivals) = (levels.to_vec(), vec![8 * SECOND; levels.len()]);
+            let tombstones = Tombstones { levels, arrivals, ..Tombstones::default() };
             let erasure = Erasure {
                 tombstones: Some(Arc::new(tombstones)),
                 is_mask,

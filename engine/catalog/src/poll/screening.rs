@@ -1,5 +1,6 @@
 //! Keeps erased traces erased. Every old block that enters a view is compared with the
 //! [tombstones](crate::tombstones) of finished requests first, whatever has brought it there.
+//! If a block of an undone mask reappears, it loses the traces that indexed blocks have.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -138,7 +139,8 @@ impl Refresh<'_> {
             if let Some(path) = unknown.and_then(|it| it.lost_record.clone()) {
                 verdicts.push(Verdict::Undecided(meta.id, path));
             } else if !concerned.is_empty() {
-                reads.push(self.judge(reader, &entries, manifest, meta, serial).boxed());
+                let is_undone = serial.is_none() && concerned.iter().any(|it| it.is_undone);
+                reads.push(self.judge(reader, &entries, manifest, meta, serial, is_undone).boxed());
             }
         }
         verdicts.extend(try_all(reads, BLOCKS_AT_ONCE).await?);
@@ -165,7 +167,7 @@ impl Refresh<'_> {
         Ok(())
     }
 
-    /// Searches one block for erased traces.
+    /// Searches one block for erased traces. `is_undone` is true if an undone mask has written it.
     async fn judge(
         &self,
         reader: IdReader,
@@ -173,6 +175,7 @@ impl Refresh<'_> {
         manifest: Option<&Manifest>,
         meta: Arc<BlockMeta>,
         serial: Option<u64>,
+        is_undone: bool,
     ) -> Result<Verdict> {
         let catalog = &self.poller.catalog;
         // No request ends while a block is withheld, so it need not be opened at each refresh.
@@ -194,6 +197,7 @@ impl Refresh<'_> {
         }
         let (mut traces, mut masked) = (Vec::new(), Vec::new());
         for id in ids {
+            masked.extend(is_undone.then_some(id));
             let hash = tombstones::hash(id);
             let later = &entries[entries.partition_point(|it| it.0 < hash)..];
             for &(_, erasure, at) in later.iter().take_while(|it| it.0 == hash) {
@@ -203,7 +207,7 @@ impl Refresh<'_> {
                         return Ok(Verdict::Undecided(meta.id, path.clone()));
                     }
                     traces.push(id);
-                } else if serial.is_none() && erasure.lacks_levels_for(&meta) {
+                } else if serial.is_none() && !is_undone && erasure.lacks_levels_for(&meta) {
                     masked.push(id);
                 }
             }
@@ -212,7 +216,7 @@ impl Refresh<'_> {
             && !masked.is_empty()
         {
             let mut reading = segments_path(self.tenant);
-            match self.copied_from(reader, manifest, &meta, masked, &mut reading).await {
+            match self.copied_from(reader, manifest, &meta, masked, is_undone, &mut reading).await {
                 Err(error) if error.is_damage() => return Ok(Verdict::Undecided(meta.id, reading)),
                 copied => traces.extend(copied?),
             }
@@ -235,6 +239,7 @@ impl Refresh<'_> {
         manifest: &Manifest,
         block: &Arc<BlockMeta>,
         mut masked: Vec<u128>,
+        is_undone: bool,
         reading: &mut Path,
     ) -> Result<Vec<u128>> {
         let (store, tenant) = (&self.poller.store, self.tenant);
@@ -251,7 +256,7 @@ impl Refresh<'_> {
             let blocks = segments.blocks(tenant, segment).await?;
             if let Some(holder) = blocks.by_serial(serial)
                 && !segment.dropped.contains(serial)
-                && holder.meta.compaction_level > block.compaction_level
+                && (is_undone || holder.meta.compaction_level > block.compaction_level)
             {
                 *reading = holder.meta.object_path(DATA_NAME);
                 let read = (reader.span_ids)(store.clone(), holder.meta.clone(), masked.clone());
@@ -264,7 +269,7 @@ impl Refresh<'_> {
         *reading = block.object_path(DATA_NAME);
         let own = (reader.span_ids)(store.clone(), block.clone(), masked.clone()).await?;
         let needed: HashSet<u128> = own.difference(&copies).map(|span| span.0).collect();
-        if own.intersection(&copies).any(|span| needed.contains(&span.0)) {
+        if !is_undone && own.intersection(&copies).any(|span| needed.contains(&span.0)) {
             let problem = "it may have unmasked spans beside others that have no masked copy; repeat the mask";
             drop(corruption::found(reading, problem));
         }

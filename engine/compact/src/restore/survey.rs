@@ -294,9 +294,8 @@ impl Survey {
             }
             read => read?,
         };
-        let is_running = |entry: &&KeptId| entry.until_unix_nano > now;
-        self.kept = own.traces.iter().filter(is_running).map(|entry| entry.id).collect();
-        for entry in saved.iter().flat_map(|list| &list.traces).filter(is_running) {
+        self.kept = own.running(now).map(|entry| entry.id).collect();
+        for entry in saved.iter().flat_map(|list| list.running(now)) {
             let is_known = own.traces.binary_search_by_key(&entry.id, |it| it.id).is_ok()
                 || own.released.binary_search(&entry.id).is_ok();
             if !is_known && !self.erasures.has_erased(entry.id) {

@@ -518,7 +518,7 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
     let mut traces = deletion.traces.clone();
     traces.sort_by_cached_key(|&id| tombstones::hash(id));
     let hashes = traces.iter().map(|&id| tombstones::hash(id)).collect();
-    let (view, mut levels) = (pass.view(), Vec::new());
+    let (view, mut levels, mut arrivals) = (pass.view(), Vec::new(), Vec::new());
     // A repair may just have taken masked blocks out of the index. Then their levels are not known.
     let is_indexed = view.blocklist.live().iter().all(|it| {
         it.tempo.is_some() || Some(it.created_unix_nano) > deletion.receipt.rewritten_unix_nano
@@ -534,27 +534,28 @@ async fn tombstones_of(pass: &Pass<'_>, deletion: &Deletion) -> Result<Tombstone
         {
             let Some(segment) = manifest.segment_of(serial) else { continue };
             let blocks = segments.blocks(pass.id, segment).await?;
-            holders.push((hash, blocks.by_serial(serial).map_or(0, |it| it.meta.compaction_level)));
+            holders.push((hash, blocks.by_serial(serial).map_or((0, 0), |it| age_of(&it.meta))));
         }
         for (hash, own) in holders {
-            let level = lowest.entry(hash).or_insert(u8::MAX);
-            *level = u8::try_from(own).unwrap_or(u8::MAX).min(*level);
+            let least = lowest.entry(hash).or_insert(own);
+            *least = (own.0.min(least.0), own.1.min(least.1));
         }
-        levels = asked.iter().map(|hash| lowest.get(hash).copied().unwrap_or(u8::MAX)).collect();
+        (levels, arrivals) =
+            asked.iter().map(|it| *lowest.get(it).unwrap_or(&(u8::MAX, 0))).unzip();
     }
-    Ok(Tombstones {
-        hashes,
-        levels,
-        restored: Vec::new(),
-        times: Some(deletion.times.clone()),
-        next_serial: view.manifest.as_ref().map_or(0, |it| it.next_serial),
-    })
+    let (times, restored) = (Some(deletion.times.clone()), Vec::new());
+    let next_serial = view.manifest.as_ref().map_or(0, |it| it.next_serial);
+    Ok(Tombstones { hashes, levels, arrivals, restored, times, next_serial })
 }
 
-/// Returns the [`trace_hash`] of each masked trace in a block that is replaced or expired, with the compaction
-/// level of that block. The originals are gone when a mask ends, so these are masked copies, and a restore
+fn age_of(block: &BlockMeta) -> (u8, u64) {
+    (u8::try_from(block.compaction_level).unwrap_or(u8::MAX), block.created_unix_nano)
+}
+
+/// Returns the [`trace_hash`] of each masked trace in a block that is replaced or expired, with the level and
+/// the arrival of that block. The originals are gone when a mask ends, so these are masked copies, and a restore
 /// may need them. Cost: the index of each such block within the times of the mask.
-async fn obsolete_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, u32)>> {
+async fn obsolete_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, (u8, u64))>> {
     let (view, mut reads) = (pass.view(), Vec::new());
     for meta in not_live(&view.blocklist) {
         if meta.tempo.is_none()
@@ -562,20 +563,18 @@ async fn obsolete_holders(pass: &Pass<'_>, mask: &Deletion) -> Result<Vec<(u64, 
             && mask.times.overlaps(&meta.seconds())
             && !mask.receipt.replaced_blocks.contains(&meta.id)
         {
-            let (level, ids) =
-                (meta.compaction_level, read_trace_ids(pass.parts.store.clone(), meta.clone()));
-            reads.push(async move { (level, ids.await) }.boxed());
+            let (age, ids) = (age_of(meta), read_trace_ids(pass.parts.store.clone(), meta.clone()));
+            reads.push(async move { (age, ids.await) }.boxed());
         }
     }
     let (mut reads, mut holders) = (stream::iter(reads).buffered(BLOCKS_AT_ONCE), Vec::new());
-    while let Some((level, ids)) = reads.next().await {
+    while let Some((age, ids)) = reads.next().await {
         let ids = match ids {
             // No restore can read such a block either.
             Err(error) if matches!(error.kind(), ErrorKind::Data | ErrorKind::NotFound) => continue,
             ids => ids?,
         };
-        holders
-            .extend(ids.into_iter().filter(|&id| mask.has(id)).map(|id| (trace_hash(id), level)));
+        holders.extend(ids.into_iter().filter(|&id| mask.has(id)).map(|id| (trace_hash(id), age)));
     }
     Ok(holders)
 }

@@ -93,13 +93,13 @@ pub(super) struct Expiry {
 impl Expiry {
     /// Returns the downsampling jobs that are due, the oldest segment first.
     pub(super) fn downsamplings(&self, pass: &Pass<'_>) -> Vec<Downsampling> {
-        let (view, kept, none) = (pass.view(), &self.kept, Ranges::default());
+        let (view, kept) = (pass.view(), &self.kept);
         let may_downsample = pass.may_expire && pass.may_destroy(Destruction::Retention);
         let Some(manifest) = view.manifest.as_deref().filter(|_| may_downsample) else {
             return Vec::new();
         };
         let (settings, now_unix_nano) = (&pass.settings, pass.now());
-        let (ending, released) = (&kept.ending, kept.released.as_ref().unwrap_or(&none));
+        let (ending, released) = (&kept.ending, &kept.released(manifest));
         Aging { manifest, settings, now_unix_nano, ending, released, stale: &self.stale }
             .downsamplings()
     }
@@ -125,7 +125,7 @@ impl Expiry {
     pub(super) fn has_expired(&self, pass: &Pass<'_>, block: &BlockMeta) -> bool {
         let now = pass.now();
         is_expired(block, now, &pass.settings)
-            && !self.kept.may_have_any(now)
+            && !(self.kept.has_failed || self.kept.has_any(now))
             && pass.may_destroy(Destruction::Retention)
     }
 

@@ -30,7 +30,7 @@ pub(super) struct KeptTraces {
     /// The holders that have expired, as of the last pass of retention.
     pub(super) ending: Ranges,
     /// The downsampled blocks with traces of [`Kept::released`]. None until they are looked up.
-    pub(super) released: Option<Ranges>,
+    released: Option<Ranges>,
 }
 
 impl KeptTraces {
@@ -42,13 +42,17 @@ impl KeptTraces {
         self.ids(now_unix_nano).next().is_some()
     }
 
-    pub(super) fn may_have_any(&self, now_unix_nano: u64) -> bool {
-        self.has_failed || self.has_any(now_unix_nano)
-    }
-
     /// Returns true if the list has this trace, even if its time has run out.
     pub(super) fn has(&self, id: u128) -> bool {
         self.list.as_ref().is_some_and(|it| it.traces.binary_search_by_key(&id, |it| it.id).is_ok())
+    }
+
+    /// Returns the blocks with traces that are no longer kept, or for a shorter time. A restored block is
+    /// older than [`Kept::released`], and is known by an end that the list lacks.
+    pub(super) fn released(&self, manifest: &Manifest) -> Ranges {
+        let gone = |end| self.list.as_ref().is_some_and(|list| list.lacks_end(end));
+        let stale = manifest.segments.iter().filter(|it| it.kept_until_unix_nano.is_some_and(gone));
+        stale.fold(self.released.clone().unwrap_or_default(), |all, it| all.with(&it.serials))
     }
 
     /// Forgets the serials after a reconciliation, since a new manifest uses them for other blocks.
@@ -59,8 +63,7 @@ impl KeptTraces {
     }
 
     fn ids(&self, now_unix_nano: u64) -> impl Iterator<Item = u128> {
-        let traces = self.list.iter().flat_map(|list| &list.traces);
-        traces.filter(move |it| it.until_unix_nano > now_unix_nano).map(|it| it.id)
+        self.list.iter().flat_map(move |list| list.running(now_unix_nano)).map(|it| it.id)
     }
 
     /// Reads the list. Cost: one request. Errors: those of [`kept::read`].

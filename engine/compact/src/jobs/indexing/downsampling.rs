@@ -65,9 +65,8 @@ impl Downsampling {
             indexing.manifest.segments.iter().find(|it| it.id == segment).ok_or_else(missing)?;
         let kept = kept::read(&*indexing.runner.store, indexing.tenant).await?;
         let now_unix_nano = indexing.runner.clock.now_unix_nano();
-        let running = kept.traces.iter().filter(|trace| trace.until_unix_nano > now_unix_nano);
         let kept_until: HashMap<u128, u64> =
-            running.map(|trace| (trace.id, trace.until_unix_nano)).collect();
+            kept.running(now_unix_nano).map(|trace| (trace.id, trace.until_unix_nano)).collect();
         // A rule sees only the part of a split trace that lies in one block. After the last rule, the
         // trace expires like any other.
         let split =
