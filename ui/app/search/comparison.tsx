@@ -1,4 +1,5 @@
-// How the traces of the selected spans differ from others: what they have in common, and how they fail.
+// How the traces of the selected spans differ from others: where their time goes, what they have in common, and how
+// they fail.
 
 import { useEffect, useState } from "preact/hooks";
 import { type Difference, type Differences, differences } from "../ask/analysis.ts";
@@ -9,7 +10,7 @@ import { place } from "../place.ts";
 import { clock, count, type Range } from "../time.ts";
 import { serviceOf } from "./columns.ts";
 import { type Box, comparisonOf } from "./data.ts";
-import { Group } from "./differences.tsx";
+import { ExtraTime, Group } from "./differences.tsx";
 
 /** Columns of the table for attributes that differ. */
 const COLUMNS = 3;
@@ -66,6 +67,7 @@ export function Comparison({ query, range, box, run, found }: ComparisonProps) {
           </p>
         )}
       </header>
+      {box && <ExtraTime query={query} range={range} box={box} />}
       {!state && <p class="empty quiet">Comparing all attributes…</p>}
       {state?.problem && <p class="notice bad">{state.problem}</p>}
       {answer?.thinned_until && (

@@ -53,13 +53,13 @@ export function isInBox(box: Box, ms: number, nanos: number, isError: boolean): 
   return ms >= box.from && ms < box.to && nanos >= box.shortest && nanos < box.longest && (isError || !box.isError);
 }
 
-function inBox(box: Box): string {
+export function inBox(box: Box): string {
   return `${box.isError ? "status = 'error' AND " : ""}start_time >= ${time(box.from)} AND start_time < ${time(box.to)}
     AND duration_nanos >= ${box.shortest} AND duration_nanos < ${box.longest}`;
 }
 
 /** The matches of a query as a table of SQL. Spans count that start in the range. */
-function matches(query: string, range: Range): string {
+export function matches(query: string, range: Range): string {
   return `(SELECT * FROM traceql(${text(query)}, ${times(range)}) WHERE start_time >= ${time(range.from)} AND start_time < ${time(range.to)})`;
 }
 

@@ -1,13 +1,17 @@
-// One group of differences, in the server's order.
+// The groups of differences, each in the server's order.
 
 import { useState } from "preact/hooks";
 import type { Difference } from "../ask/analysis.ts";
 import { differenceText, instanceFirst } from "../home/incident.ts";
+import { useLoad } from "../parts/load.tsx";
 import { usePlace } from "../place.ts";
-import { percent } from "../time.ts";
+import { duration, percent, type Range } from "../time.ts";
 import { change, print } from "../url.ts";
+import { type Box, printBox } from "./data.ts";
+import { extraTime } from "./extra.ts";
 
 const SHOWN = 6;
+const LABEL_MAX = 160;
 
 interface Props {
   title: string;
@@ -50,14 +54,7 @@ export function Group({ title, differences, follow }: Props) {
                   {note}
                 </span>
               </p>
-              <div class="shares2">
-                <i class="selected" style={{ width: `${selected * 100}%` }} />
-                <i style={{ width: `${others * 100}%` }} />
-              </div>
-              <p class="percents">
-                <b>{percent(selected)}</b>
-                <span class="quiet">{percent(others)}</span>
-              </p>
+              <Bars selected={selected} others={others} most={1} show={percent} />
             </li>
           );
         })}
@@ -68,5 +65,69 @@ export function Group({ title, differences, follow }: Props) {
         </button>
       )}
     </section>
+  );
+}
+
+/** The operations in which the selected traces spend more time than the others. Empty if they are not slower. */
+export function ExtraTime({ query, range, box }: { query: string; range: Range; box: Box }) {
+  const place = usePlace();
+  const key = JSON.stringify([query, range, printBox(box), place.params.tenant]);
+  const { data, problem } = useLoad(
+    async (signal) => ({ key, ...(await extraTime(query, range, box, signal)) }),
+    [key],
+  );
+  if (problem) return <p class="notice bad">Failed to compare the critical paths: {problem}</p>;
+  if (!data?.steps.length) return null;
+  const most = Math.max(...data.steps.map(({ selected }) => selected));
+  return (
+    <section aria-label="Extra time" class={data.key === key ? "" : "busy"}>
+      <h3>Where the extra time goes</h3>
+      <ul>
+        {data.steps.map(({ service, name, target, query, selected, others }) => (
+          <li key={query} class="difference">
+            <p>
+              <b>{duration(selected - others)} more</b> in{" "}
+              <a
+                class="link"
+                href={print(change(place, { q: query, sel: "", cols: "" }))}
+                title="Search for these spans"
+              >
+                {name.slice(0, LABEL_MAX) || "(no name)"}
+              </a>
+              <span class="quiet">
+                {(target ? `call from ${service} to ${target}` : `in ${service}`).slice(0, LABEL_MAX)}
+              </span>
+            </p>
+            <Bars selected={selected} others={others} most={most} show={duration} />
+          </li>
+        ))}
+      </ul>
+      <p class="measure quiet">
+        Mean time per trace on the critical path, excluding child spans{data.isSampled && ", from a sample"}.
+      </p>
+    </section>
+  );
+}
+
+interface BarsProps {
+  selected: number;
+  others: number;
+  /** The value of a full bar. */
+  most: number;
+  show: (value: number) => string;
+}
+
+function Bars({ selected, others, most, show }: BarsProps) {
+  return (
+    <>
+      <div class="shares2">
+        <i class="selected" style={{ width: `${(100 * selected) / most}%` }} />
+        <i style={{ width: `${(100 * others) / most}%` }} />
+      </div>
+      <p class="percents">
+        <b>{show(selected)}</b>
+        <span class="quiet">{show(others)}</span>
+      </p>
+    </>
   );
 }

@@ -1,0 +1,96 @@
+// Where the traces of a selection spend more time than those of the other matches.
+
+import { type Row, sql } from "../ask/api.ts";
+import { text, within } from "../ask/sql.ts";
+import { DATABASE, PORT, TARGET } from "../ask/targets.ts";
+import { quote } from "../ask/traceql.ts";
+import { endpointsOf } from "../services/endpoints.ts";
+import type { Range } from "../time.ts";
+import { type Box, inBox, matches } from "./data.ts";
+
+/** The most traces on each side. The critical path needs whole traces, which cost far more than their matches. */
+const TRACES_MAX = 200;
+/** More operations than are shown, because a host is named with its port only if it has several. */
+const OPERATIONS_MAX = 100;
+const SHOWN = 3;
+/** An operation is shown if it adds this part of the selected traces' duration. */
+const SHARE_MIN = 0.05;
+
+/** Times are mean nanoseconds per trace on the critical path. */
+export interface Step {
+  service: string;
+  name: string;
+  /** The server that a client span calls, or empty. */
+  target: string;
+  /** TraceQL for the spans. */
+  query: string;
+  selected: number;
+  others: number;
+}
+
+export interface Extra {
+  /** The largest increase first. */
+  steps: Step[];
+  isSampled: boolean;
+}
+
+export async function extraTime(query: string, range: Range, box: Box, signal: AbortSignal): Promise<Extra> {
+  // Some trace IDs begin with a time, but their end is random.
+  const sample = (not: string) =>
+    sql(
+      `SELECT trace_id, weight / sum(weight) OVER () AS share FROM (
+         SELECT trace_id, CAST(max(weight) AS DOUBLE) AS weight FROM ${matches(query, range)} GROUP BY 1
+         HAVING ${not} bool_or(${inBox(box)}) ORDER BY reverse(trace_id) LIMIT ${TRACES_MAX})`,
+      signal,
+    );
+  const sides = await Promise.all([sample(""), sample("NOT")]);
+  const isSampled = sides.some(({ length }) => length === TRACES_MAX);
+  if (sides.some(({ length }) => length === 0)) return { steps: [], isSampled };
+  const traces = sides.flatMap((rows, side) =>
+    rows.map((row) => [text(String(row.trace_id)), side, Number(row.share)]),
+  );
+  const ofCall = (column: string) => `CASE WHEN kind = 'client' THEN ${column} END`;
+  const mean = (side: number) => `coalesce(sum(nanos * share) FILTER (WHERE side = ${side}), 0)`;
+  const rows = await sql(
+    `WITH sample (id, side, share) AS (VALUES ${traces.map((trace) => `(${trace.join(", ")})`).join(", ")}),
+     path AS (
+       SELECT trace_id, "resource.service.name" AS service, name, critical_path_nanos AS nanos,
+         ${ofCall(TARGET)} AS target, ${ofCall(PORT)} AS port, ${ofCall(DATABASE)} AS db
+       FROM critical_path(NULL, ${within(range)}) WHERE trace_id IN (${traces.map(([id]) => id).join(", ")})),
+     steps AS (
+       SELECT service, name, target, port, db, ${mean(0)} AS selected, ${mean(1)} AS others
+       FROM path JOIN sample ON trace_id = id GROUP BY 1, 2, 3, 4, 5)
+     SELECT *, sum(selected) OVER () AS total, sum(others) OVER () AS usual FROM steps
+     ORDER BY selected - others DESC LIMIT ${OPERATIONS_MAX}`,
+    signal,
+  );
+  return { steps: stepsOf(rows), isSampled };
+}
+
+/** Returns the operations that add the most time, or none if the selected traces are not slower. */
+export function stepsOf(rows: Row[]): Step[] {
+  const [total, usual] = [Number(rows[0]?.total), Number(rows[0]?.usual)];
+  if (!(total - usual > SHARE_MIN * total)) return [];
+  const calls = rows.filter(({ target }) => target);
+  const endpoints = endpointsOf(calls);
+  return rows
+    .filter(({ selected, others }) => Number(selected) - Number(others) > SHARE_MIN * total)
+    .slice(0, SHOWN)
+    .map((row) => {
+      const [service, name] = [String(row.service ?? ""), String(row.name ?? "")];
+      const endpoint = endpoints[calls.indexOf(row)];
+      const terms = [
+        service && `resource.service.name = ${quote(service)}`,
+        `name = ${quote(name)}`,
+        endpoint?.condition,
+      ];
+      return {
+        service,
+        name,
+        target: endpoint?.label ?? "",
+        query: `{ ${terms.filter(Boolean).join(" && ")} }`,
+        selected: Number(row.selected),
+        others: Number(row.others),
+      };
+    });
+}
