@@ -6,6 +6,7 @@ import { text, weighted, within } from "../ask/sql.ts";
 import { Take } from "../parts/take.tsx";
 import { usePlace } from "../place.ts";
 import { count, duration, type Range } from "../time.ts";
+import { COLOURS, serviceColours } from "../trace/colours.ts";
 import { type Merged, ofWays } from "./tree.ts";
 import { Flame } from "./view.tsx";
 
@@ -58,7 +59,7 @@ export function FlameOfMany({ query, range }: { query: string; range: Range }) {
         <span class="grow" />
         <Take statement={() => statement(query, range)} name="ways" />
       </header>
-      <Flame nodes={nodes} colourOf={(service) => colours.get(service) ?? colours.size} />
+      <Flame nodes={nodes} colourOf={(service) => colours.get(service) ?? COLOURS} />
     </section>
   );
 }
@@ -66,7 +67,7 @@ export function FlameOfMany({ query, range }: { query: string; range: Range }) {
 /** Services by their own work; the first seven get a colour. */
 export function coloursOf(nodes: Merged): Map<string, number> {
   const work = new Map<string, number>();
-  for (const { service, self } of nodes) work.set(service, (work.get(service) ?? 0) + self);
+  for (const { service, self } of nodes.slice(1)) work.set(service, (work.get(service) ?? 0) + self);
   const order = [...work].sort(([, a], [, b]) => b - a).map(([service]) => service);
-  return new Map(order.map((service, at) => [service, at]));
+  return serviceColours(order);
 }

@@ -2,6 +2,7 @@
 
 import { problemText } from "../ask/api.ts";
 import { type Calls, callsOf, NO_CALLS } from "./calls.ts";
+import { COLOURS, serviceColours } from "./colours.ts";
 import { type Events, eventsOf, NO_EVENTS } from "./events.ts";
 import { type Failure, failuresOf, originOf } from "./failures.ts";
 import { type Headline, headlineOf } from "./headline.ts";
@@ -11,9 +12,6 @@ import { correctSkew } from "./skew.ts";
 import type { Spans } from "./spans.ts";
 import { targetsOf } from "./targets.ts";
 import { type Tree, treeOf } from "./tree.ts";
-
-/** Services with a colour of their own. */
-export const COLOURS = 7;
 
 export interface Loaded {
   id: string;
@@ -41,14 +39,12 @@ export interface Loaded {
 export function analysed(id: string, spans: Spans, broken: string): Loaded {
   const skews = correctSkew(spans);
   const tree = treeOf(spans);
-  // Services get colours by the time in which they work themselves.
+  // The services with the most self time get a colour.
   const busy = new Float64Array(spans.services.all.length);
   for (let span = 0; span < spans.length; span++) busy[spans.service[span]] += spans.self[span];
   const order = [...busy.keys()].sort((a, b) => busy[b] - busy[a]);
-  const colours = new Array<number>(order.length).fill(COLOURS);
-  order.slice(0, COLOURS).forEach((service, colour) => {
-    colours[service] = colour;
-  });
+  const chosen = serviceColours(order.map((service) => spans.services.all[service]));
+  const colours = spans.services.all.map((service) => chosen.get(service) ?? COLOURS);
   const [rows, headline] = [new Rows(spans, tree), headlineOf(spans, tree)];
   const details = {
     events: NO_EVENTS,
