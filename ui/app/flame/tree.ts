@@ -16,6 +16,8 @@ export interface Node {
   total: number;
   /** Summed time in which no child runs. */
   self: number;
+  /** The largest self time of one span. Known only for a single trace. */
+  longest: number;
   /** Time on the critical path. */
   path: number;
   /** The own time of the node and of all below it: the width in a flame graph. */
@@ -24,7 +26,20 @@ export interface Node {
 
 export function emptyNode(service: string, name: string, parent: Node | null): Node {
   const depth = parent ? parent.depth + 1 : -1;
-  return { service, name, parent, children: [], depth, spans: 0, errors: 0, total: 0, self: 0, path: 0, weight: 0 };
+  return {
+    service,
+    name,
+    parent,
+    children: [],
+    depth,
+    spans: 0,
+    errors: 0,
+    total: 0,
+    self: 0,
+    longest: 0,
+    path: 0,
+    weight: 0,
+  };
 }
 
 /** All nodes, parents before children. The first has the roots below it. */
@@ -41,10 +56,11 @@ function weighed(nodes: Merged): Merged {
   return nodes;
 }
 
-export function merged(spans: Spans, tree: Tree): Merged {
+/** `targets` tells apart spans of one name by what they call. */
+export function merged(spans: Spans, tree: Tree, targets = new Map<number, string>()): Merged {
   const nodes = [emptyNode("", "", null)];
   const names = spans.names.all.length;
-  const known = [new Map<number, Node>()];
+  const known = [new Map<number | string, Node>()];
   const placeOf = new Map<Node, number>([[nodes[0], 0]]);
   // The node of the latest span at each depth.
   const above: Node[] = [];
@@ -52,10 +68,12 @@ export function merged(spans: Spans, tree: Tree): Merged {
     const depth = spans.depth[span];
     const parent = tree.parent[span] === span ? nodes[0] : above[depth - 1];
     const siblings = known[placeOf.get(parent) ?? 0];
-    const key = spans.service[span] * names + spans.name[span];
+    const target = targets.get(span);
+    const operation = spans.service[span] * names + spans.name[span];
+    const key = target ? `${operation} ${target}` : operation;
     let node = siblings.get(key);
     if (!node) {
-      node = emptyNode(spans.serviceOf(span), spans.nameOf(span), parent);
+      node = emptyNode(spans.serviceOf(span), spans.nameOf(span) + (target ? ` ${target}` : ""), parent);
       siblings.set(key, node);
       parent.children.push(node);
       placeOf.set(node, nodes.length);
@@ -66,6 +84,7 @@ export function merged(spans: Spans, tree: Tree): Merged {
     node.spans++;
     node.total += spans.duration[span];
     node.self += spans.self[span];
+    node.longest = Math.max(node.longest, spans.self[span]);
     node.path += spans.path[span];
     if (spans.status[span] === 2) node.errors++;
   }

@@ -1,7 +1,9 @@
 // Two traces side by side: operations that are reached on the same way stand in one row.
 
-import type { Merged, Node } from "../flame/tree.ts";
+import { type Merged, merged, type Node } from "../flame/tree.ts";
 import { count, duration } from "../time.ts";
+import type { Spans } from "./spans.ts";
+import type { Tree } from "./tree.ts";
 
 export interface Pair {
   /** The operation in this trace; null if it is only in the other one. */
@@ -10,6 +12,23 @@ export interface Pair {
   depth: number;
   /** Nanoseconds by which it takes longer here, all spans together. */
   longer: number;
+}
+
+export interface Side {
+  spans: Spans;
+  tree: Tree;
+  targets: Map<number, string>;
+}
+
+/**
+ * Merges each trace, but keeps calls to different targets apart. A target that only one trace has may be another
+ * replica, and a call with children is identified by them, so both keep their plain name.
+ */
+export function mergedSides(...sides: Side[]): Merged[] {
+  const leaves = sides.map(({ tree, targets }) => [...targets].filter(([span]) => tree.after[span] === span + 1));
+  const called = leaves.map((calls) => new Set(calls.map(([, target]) => target)));
+  const isShared = ([, target]: [number, string]) => called.every((targets) => targets.has(target));
+  return sides.map(({ spans, tree }, at) => merged(spans, tree, new Map(leaves[at].filter(isShared))));
 }
 
 /** All operations of both in the order of the first, parents before children. */

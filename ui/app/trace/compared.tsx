@@ -2,32 +2,31 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { problemText, sqlRows } from "../ask/api.ts";
-import { merged, type Node } from "../flame/tree.ts";
+import type { Node } from "../flame/tree.ts";
 import { adjust, usePlace } from "../place.ts";
 import { clock, count, duration } from "../time.ts";
 import { go, print } from "../url.ts";
-import { differing, type Pair, pairsOf, workText } from "./compare.ts";
+import { differing, mergedSides, type Pair, pairsOf, type Side, workText } from "./compare.ts";
 import { correctSkew } from "./skew.ts";
 import { Spans } from "./spans.ts";
 import { spansStatement } from "./statement.ts";
-import { type Tree, treeOf } from "./tree.ts";
+import { targetsOf } from "./targets.ts";
+import { treeOf } from "./tree.ts";
 
 /** Differences below this part of the largest are left out at first. */
 const SHARE_MIN = 0.02;
 const ROWS_MAX = 2000;
 const INDENT = 14;
 
-interface Props {
-  spans: Spans;
-  tree: Tree;
+interface Props extends Side {
   /** The id of the other trace. */
   other: string;
   colourOf: (service: string) => string;
 }
 
-export function Compared({ spans, tree, other, colourOf }: Props) {
+export function Compared({ spans, tree, targets, other, colourOf }: Props) {
   const place = usePlace();
-  const [found, setFound] = useState<Spans | null>(null);
+  const [found, setFound] = useState<Side | null>(null);
   const [problem, setProblem] = useState("");
   const [isWhole, setWhole] = useState(false);
   useEffect(() => {
@@ -36,26 +35,33 @@ export function Compared({ spans, tree, other, colourOf }: Props) {
     setFound(null);
     setProblem("");
     sqlRows(spansStatement(other), (table) => table.numRows > 0 && others.add(table), stop.signal).then(
-      () => {
+      async () => {
+        if (others.length === 0) return setProblem(`Trace ${other} was not found.`);
         correctSkew(others);
-        if (others.length > 0) setFound(others);
-        else setProblem(`Trace ${other} was not found.`);
+        // Without targets, calls are compared by their names alone.
+        const targets = await targetsOf(other, others, stop.signal).catch(() => new Map<number, string>());
+        if (!stop.signal.aborted) setFound({ spans: others, tree: treeOf(others), targets });
       },
       (error) => !stop.signal.aborted && setProblem(problemText(error)),
     );
     return () => stop.abort();
   }, [other]);
-  const pairs = useMemo(
-    () => (found ? pairsOf(merged(spans, tree), merged(found, treeOf(found))) : []),
-    [found, spans, tree],
-  );
+  const pairs = useMemo(() => {
+    if (!found) return [];
+    const [own, other] = mergedSides({ spans, tree, targets }, found);
+    return pairsOf(own, other);
+  }, [found, spans, tree, targets]);
   const rows = useMemo(() => (isWhole ? pairs : differing(pairs, SHARE_MIN)).slice(0, ROWS_MAX), [pairs, isWhole]);
   const hasShorter = rows.some(({ longer }) => longer < 0);
   const most = rows.reduce((most, { longer }) => Math.max(most, Math.abs(longer)), 1);
   return (
     <section class="card list compared-traces" aria-label="Compared with another trace">
       <header>
-        {found ? <Sentence spans={spans} other={found} pairs={pairs} /> : <h2>Compared with {other.slice(0, 8)}…</h2>}
+        {found ? (
+          <Sentence spans={spans} other={found.spans} pairs={pairs} />
+        ) : (
+          <h2>Compared with {other.slice(0, 8)}…</h2>
+        )}
         <span class="grow" />
         <a class="link" href={print(go(place, "trace", {}, other))}>
           Open the other trace
@@ -77,7 +83,7 @@ export function Compared({ spans, tree, other, colourOf }: Props) {
                   This trace
                 </th>
                 <th scope="col" class="num">
-                  Other trace, {clock(Number(found.startNanos / 1_000_000n), place.params.tz === "utc", true)}
+                  Other trace, {clock(Number(found.spans.startNanos / 1_000_000n), place.params.tz === "utc", true)}
                 </th>
                 <th scope="col" colSpan={2}>
                   Difference
@@ -134,11 +140,16 @@ function Row({ pair: { own, other, depth, longer }, most, hasShorter, colourOf }
   );
 }
 
+/** The sum, not the mean: the difference is that of the sums, and one slow span would vanish in a mean. */
 function figures({ spans, total }: Node, other: Node | null) {
   return (
     <>
-      {Math.max(spans, other?.spans ?? 0) > 1 && <span class="quiet">{count(spans)} × </span>}
-      {duration(total / spans)}
+      {Math.max(spans, other?.spans ?? 0) > 1 && (
+        <span class="quiet">
+          {count(spans)} {spans === 1 ? "span" : "spans, total"}{" "}
+        </span>
+      )}
+      {duration(total)}
     </>
   );
 }
@@ -155,7 +166,7 @@ function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: 
       {either && (
         <>
           , most of it in <b>{either.name.slice(0, 100)}</b>: {callsText(first.own, first.other)} instead of{" "}
-          {callsText(first.other, first.own)}
+          {callsText(first.other, first.own)} <span class="quiet">(self time)</span>
         </>
       )}
     </h2>
@@ -163,5 +174,5 @@ function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: 
 }
 
 function callsText(node: Node | null, other: Node | null): string {
-  return workText(node?.spans ?? 0, node?.self ?? 0, other?.spans ?? 0);
+  return workText(node?.spans ?? 0, node?.self ?? 0, other?.spans ?? 0, node?.longest);
 }

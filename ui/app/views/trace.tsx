@@ -166,7 +166,9 @@ export function TraceView() {
           {state.why}
         </p>
       )}
-      {loaded && vs && <Compared spans={loaded.spans} tree={loaded.tree} other={vs} colourOf={colourByName} />}
+      {loaded && vs && (
+        <Compared spans={loaded.spans} tree={loaded.tree} targets={loaded.targets} other={vs} colourOf={colourByName} />
+      )}
       {/* Without its key, Preact would reuse this element for the heading of the next trace, and drop the waterfall. */}
       <div
         key="wrap"
