@@ -47,13 +47,17 @@ export function Changes({ answer, problem, silentFrom, utc, children }: ChangesP
   }
   const { omitted, sampled, thinned_until } = answer;
   const incidents = [...answer.incidents, ...(answer.related ?? [])];
-  const listed = incidents.filter(({ id }, at) => isOpen || at < SHOWN || id === linked);
+  // A new exception fails no request, but it often means a wrong result.
+  const logged = (answer.harmless ?? []).filter(isLogged);
+  const entries = [...incidents, ...logged];
+  const listed = entries.filter(({ id }, at) => isOpen || at < SHOWN || id === linked);
   const all = incidents.length + omitted;
   const ended = incidents.filter(({ end }) => end !== null).length;
   const notes = [
     all === 0 && "no increase in latency or errors was detected",
     all > 1 && "most important first",
     ended > 0 && `${ended} ended`,
+    logged.length > 0 && `${logged.length} new logged ${logged.length === 1 ? "exception" : "exceptions"}`,
     omitted > 0 && `${count(omitted)} omitted: narrow the time range`,
     sampled && "based on a sample of traces",
     answer.partial_history && "older faults may be missing: a query limit was reached",
@@ -76,9 +80,9 @@ export function Changes({ answer, problem, silentFrom, utc, children }: ChangesP
           isFirst={at === 0}
         />
       ))}
-      {(isOpen || listed.length < incidents.length) && (
+      {(isOpen || listed.length < entries.length) && (
         <button class="btn more-rows" type="button" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
-          {isOpen ? "Show fewer" : `Show ${incidents.length - listed.length} more`}
+          {isOpen ? "Show fewer" : `Show ${entries.length - listed.length} more`}
         </button>
       )}
       <OtherChanges answer={answer} utc={utc} />
@@ -190,8 +194,12 @@ function releaseText({ service, version, previous, time }: Release, utc: boolean
   return `${service} ${version} at ${clock(time * 1000, utc)}${previous ? ` (was ${previous})` : ""}`;
 }
 
-function OtherChanges({ answer: { harmless = [], releases = [] }, utc }: { answer: Answer; utc: boolean }) {
+const isLogged = ({ kind }: Incident) => kind === "exceptions";
+
+function OtherChanges({ answer, utc }: { answer: Answer; utc: boolean }) {
   const place = usePlace();
+  const { releases = [] } = answer;
+  const harmless = (answer.harmless ?? []).filter((change) => !isLogged(change));
   if (harmless.length + releases.length === 0) return null;
   return (
     <details class="other-changes" open={harmless.some(({ id }) => id === place.params.incident)}>
