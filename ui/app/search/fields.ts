@@ -15,7 +15,9 @@ const ATTRIBUTES_MAX = 200;
 export interface TextSearch {
   query: string;
   /** Says which matches may be missing, if any. */
-  note: string;
+  note?: string;
+  /** The fields that the query searches, if not the usual ones. */
+  fields?: string[];
 }
 
 /** A field as TraceQL and as SQL. */
@@ -60,6 +62,7 @@ export async function textSearch(typed: string, range: Range, signal: AbortSigna
   const numbers = /^[1-9]\d{0,17}$/.test(typed) ? found.filter((field) => field.includes(".")) : [];
   return {
     query: `${query.slice(0, -2)}${numbers.map((field) => ` || ${field} = ${typed}`).join("")} }`,
+    fields,
     note: isComplete
       ? ""
       : isWhole

@@ -1,16 +1,19 @@
-// Shows the TraceQL that ran for a text or a condition.
+// Shows the TraceQL that ran for a condition, or the fields that were searched for a text.
 
 import { usePlace } from "../place.ts";
 import { change, print } from "../url.ts";
+import type { TextSearch } from "./fields.ts";
+import { asQuery, USUAL_FIELDS } from "./text.ts";
 
-export function Ran({ typed, query, note }: { typed: string; query: string; note?: string }) {
+export function Ran({ typed, query, note, fields = USUAL_FIELDS }: TextSearch & { typed: string }) {
   const place = usePlace();
   if (typed === query) return null;
+  const isText = !asQuery(typed);
   return (
     <p class="ran quiet">
-      Ran as{" "}
-      <a href={print(change(place, { q: query }))} title="Edit this TraceQL query">
-        <code>{query}</code>
+      {isText ? `Searched for the text in ${fields.join(", ")}.` : "Ran as"}{" "}
+      <a class={isText ? "link" : ""} href={print(change(place, { q: query }))} title="Edit this TraceQL query">
+        {isText ? "Edit as TraceQL" : <code>{query}</code>}
       </a>{" "}
       {note}
     </p>
