@@ -30,6 +30,7 @@ type Span = Record<string, string | number | null>;
 
 /** The matches that have arrived. They change many times a second, so they are drawn less often. */
 interface Arrived {
+  /** The latest to arrive first, so that a long span is not dropped for its early start. */
   spans: Span[];
   /** Spans and errors of the last seconds, by the time of their arrival. */
   counts: number[];
@@ -66,6 +67,14 @@ function passTime(arrived: Arrived) {
 function secondsAgo(span: Span, { since, second }: Arrived): number {
   const ended = Date.parse(String(span.start_time)) + Number(span.duration_nanos ?? 0) / 1e6;
   return ended < since ? Math.max(0, second - Math.floor(ended / 1000)) : 0;
+}
+
+/** Spans arrive in batches, each in its sender's order. */
+export function newestFirst(spans: Span[]): Span[] {
+  return spans
+    .map((span) => ({ span, start: Date.parse(String(span.start_time)) || 0 }))
+    .sort((a, b) => b.start - a.start)
+    .map(({ span }) => span);
 }
 
 export function Live() {
@@ -132,7 +141,7 @@ export function Live() {
   }, [query, columns, tenant, round]);
 
   const { spans, counts, errors, all } = arrived.current;
-  const shown = held ?? spans;
+  const shown = held ?? newestFirst(spans);
   const waiting = held ? all - heldAt.current : 0;
   const resume = () => {
     hold(null);
@@ -143,8 +152,8 @@ export function Live() {
     setActive(Math.max(0, Math.min(shown.length - 1, active + by)));
   };
   function stopList() {
-    heldAt.current = arrived.current.all;
-    hold([...arrived.current.spans]);
+    heldAt.current = all;
+    hold(shown);
   }
   const traceOf = (span: Span) => go(place, "trace", { span: String(span.span_id) }, String(span.trace_id));
   useKeys({
