@@ -3,7 +3,6 @@
 import { json } from "../ask/api.ts";
 import { quote } from "../ask/traceql.ts";
 import { isMetrics } from "../parts/goto.tsx";
-import { count } from "../time.ts";
 import { go, type Page, type Place, parse, print } from "../url.ts";
 
 /** An alert may fire for weeks. Its query is opened for at most this time. */
@@ -75,13 +74,6 @@ export function stateOf({ state, health, type }: Rule): State {
 export function byUrgency(groups: Group[]): [Rule, Group][] {
   const rules = groups.flatMap((group) => group.rules.map((rule): [Rule, Group] => [rule, group]));
   return rules.sort(([one], [other]) => STATES.indexOf(stateOf(one)) - STATES.indexOf(stateOf(other)));
-}
-
-/** The value of an alert for people. The server writes `1.5e+00`. */
-export function valueText(value: string): string {
-  const number = Number(value);
-  if (value === "" || !Number.isFinite(number)) return value;
-  return Math.abs(number) >= 1000 ? count(Math.round(number)) : String(Number(number.toPrecision(4)));
 }
 
 /**

@@ -17,9 +17,9 @@ import {
   type State,
   stateOf,
   traceLink,
-  valueText,
 } from "../rules/data.ts";
 import { FirstRule } from "../rules/first.tsx";
+import { valueText } from "../rules/value.ts";
 import { clock, count, duration } from "../time.ts";
 import { Long } from "../trace/long.tsx";
 
@@ -182,7 +182,7 @@ function OneRule({ rule, group, offset }: { rule: Rule; group: Group; offset: nu
           <OneAlert
             key={JSON.stringify(alert.labels)}
             alert={alert}
-            isIncident={rule.language === "changes"}
+            rule={rule}
             query={queryLink(here, rule, offset, Date.now(), alert)}
           />
         )}
@@ -205,7 +205,7 @@ function Labels({ labels }: { labels: Record<string, string> }) {
   );
 }
 
-function OneAlert({ alert, query, isIncident }: { alert: Alert; isIncident: boolean; query: string }) {
+function OneAlert({ alert, query, rule }: { alert: Alert; rule: Rule; query: string }) {
   const here = usePlace();
   const [now, since] = [Date.now(), Date.parse(alert.activeAt)];
   const trace = traceLink(here, alert);
@@ -222,7 +222,7 @@ function OneAlert({ alert, query, isIncident }: { alert: Alert; isIncident: bool
           {minutes > 0 && <span class="quiet">, {minutes === 1 ? "1 min" : duration(minutes * 60e9)}</span>}
         </span>
         <span>
-          value <b>{valueText(alert.value)}</b>
+          value <b>{valueText(alert, rule)}</b>
         </span>
       </p>
       <div>
@@ -252,7 +252,7 @@ function OneAlert({ alert, query, isIncident }: { alert: Alert; isIncident: bool
           </a>
         )}
         <a class="btn" href={query}>
-          {isIncident ? "Open the incident" : "Open the query"}
+          {rule.language === "changes" ? "Open the incident" : "Open the query"}
         </a>
       </p>
     </div>
