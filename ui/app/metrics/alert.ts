@@ -79,7 +79,17 @@ export function merged(answers: Answer[]): Answer {
   return { ...answers[0], times, series: [...series.values()] };
 }
 
+/** An alert's link has a fixed length. Returns its range without the time before the first and after the last value. */
+export function filledRange(range: Range, { times, series }: Answer, alert: number, window: number): Range {
+  const filled = times.filter((_, at) => series.some(({ values }) => !Number.isNaN(values[at])));
+  const [first, last] = [Math.min(alert, filled[0] ?? alert), Math.max(alert, filled.at(-1) ?? alert)];
+  const [from, to] = [Math.max(range.from, first - window), Math.min(range.to, last + window)];
+  return from < to ? { from, to } : range;
+}
+
 export interface Chart extends Answer {
+  /** The time axis of an alert's chart. */
+  shown?: Range;
   thresholds: number[];
   /** Says which series the chart shows, and what is missing. */
   note: string;
@@ -111,5 +121,6 @@ export async function chartOf(
     (others.length < ranges.length || others.some(({ partial }) => partial)) && "Some other values failed to load.",
   ];
   const answer = others.length === 0 ? passing : merged(hasAny ? [passing, ...others] : others);
-  return { ...answer, thresholds, note: notes.filter(Boolean).join(" ") };
+  const shown = window ? filledRange(range, answer, alert, window) : undefined;
+  return { ...answer, shown, thresholds, note: notes.filter(Boolean).join(" ") };
 }

@@ -112,7 +112,7 @@ export function MetricsPlot(props: Props) {
         thresholds={answer.thresholds}
         markers={alert ? [{ ms: alert, label: "Alert" }] : []}
         show={show}
-        range={range}
+        range={answer.shown ?? range}
         utc={utc}
         cursor={cursor}
         move={move}
