@@ -328,6 +328,28 @@ test("on call: an incident shows its impact, measure and release, and Why? keeps
   await page.getByRole("region", { name: "Common attributes" }).getByText("service.version").first().waitFor();
 });
 
+test("on call: a selection of slow spans says where their extra time goes", async () => {
+  await open(
+    `/ui/search?${AROUND_BILLING}&${new URLSearchParams({ q: '{ resource.service.name = "billing" && kind = server }', sel: `0,8e15,5e8,8e15` })}`,
+  );
+  const steps = page.getByRole("region", { name: "Extra time" }).getByRole("listitem");
+  // Five slow reports of 900 ms, against five of 40 ms among 205 traces.
+  assert.match(await steps.filter({ hasText: "Report" }).textContent(), /^899 ms more in Reportin billing900 ms/);
+  await steps.getByRole("link", { name: "Report" }).click();
+  await page.getByText("10 spans in 10 traces").waitFor();
+});
+
+test("on call: a new logged exception is visible on Home, although it is no incident", async () => {
+  const [incident] = billingChanges(BILLING).incidents;
+  const harmless = [{ ...incident, kind: "exceptions", summary: "Charge logs KeyError." }];
+  await open("/ui/live");
+  await page.route("**/api/changes?*", (route) => route.fulfill({ json: { incidents: [], harmless, omitted: 0 } }));
+  await page.goto(`${server}/ui/?${AROUND_BILLING}`);
+  await page.locator(".change").getByText("Charge logs KeyError.").waitFor();
+  await page.getByRole("heading", { name: "No incidents" }).waitFor();
+  assert.equal(await page.getByText("without impact").count(), 0);
+});
+
 test("on call: the waterfall corrects clock skew and names call targets", async () => {
   await open(`/ui/trace/${SKEWED}`);
   await page.getByText("Clock skew: ledger Book is about 2.00 s ahead of its caller").waitFor();
@@ -441,7 +463,8 @@ test("a text finds the spans that contain it, and a stack trace is wide", async 
   ]) {
     await page.getByRole("textbox", { name: "TraceQL" }).fill(text);
     await page.keyboard.press("Enter");
-    await page.locator(".ran").getByText(`${field} =~`).waitFor();
+    const edit = page.locator(".ran", { hasText: field }).getByRole("link", { name: "Edit as TraceQL" });
+    assert.ok(new URL(await edit.getAttribute("href"), server).searchParams.get("q").includes(`${field} =~`));
     await page.getByRole("status").getByText(`${found} in`).waitFor();
   }
   await page.locator("tbody .cover").click();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { aroundAlert, merged, slidingRanges, withoutThresholds } from "../app/metrics/alert.ts";
+import { aroundAlert, filledRange, merged, slidingRanges, withoutThresholds } from "../app/metrics/alert.ts";
 import { coloursOf, keysOf } from "../app/metrics/colours.ts";
 import { type Answer, finishedSteps } from "../app/metrics/data.ts";
 import { asQuery, traceqlOf } from "../app/search/text.ts";
@@ -119,4 +119,16 @@ test("an alert's chart goes on after the alert, with a sliding window", () => {
   });
   const { times, series } = merged([answer([2], { a: [9] }), answer([1, 3], { a: [1, 4], b: [0, 0] })]);
   assert.deepEqual([times, series.map(({ values }) => [...values])], [[1, 2, 3], [[1, 9, 4]]]);
+});
+
+test("an alert's chart leaves out the time without values, but never the alert", () => {
+  const range = { from: 0, to: 100 };
+  const answer = (values: number[]): Answer => ({
+    times: [10, 50, 60],
+    series: [{ labels: [], name: "", values: Float64Array.from(values), exemplars: [] }],
+    partial: "",
+    buckets: null,
+  });
+  assert.deepEqual(filledRange(range, answer([Number.NaN, 0, 1]), 60, 5), { from: 45, to: 65 });
+  assert.deepEqual(filledRange(range, answer([1, 1, Number.NaN]), 98, 5), { from: 5, to: 100 });
 });

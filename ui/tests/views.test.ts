@@ -9,17 +9,20 @@ import { isMetrics, placeOf } from "../app/parts/goto.tsx";
 import { bytes, shareOf } from "../app/parts/progress.tsx";
 import { valueMarks } from "../app/parts/timeplot.tsx";
 import { comparisonOf, LONGEST, parseBox, printBox } from "../app/search/data.ts";
+import { stepsOf } from "../app/search/extra.ts";
 import { BOX, layout } from "../app/services/layout.ts";
 import { chartsOf, linesOf } from "../app/sql/chart.tsx";
 import { Result } from "../app/sql/result.ts";
 import { withTimes } from "../app/sql/statement.ts";
 import { markText, period, stepOf, timeMarks } from "../app/time.ts";
-import { differing, pairsOf, workText } from "../app/trace/compare.ts";
+import { assigned } from "../app/trace/colours.ts";
+import { differing, mergedSides, pairsOf, workText } from "../app/trace/compare.ts";
 import { callsOf, groupsOf } from "../app/trace/groups.ts";
 import type { Spans } from "../app/trace/spans.ts";
 import { treeOf } from "../app/trace/tree.ts";
 import { originAfter, parse } from "../app/url.ts";
 import { configText, sums } from "../app/views/engine.tsx";
+import { newestFirst } from "../app/views/live.tsx";
 import { spansOf } from "./spans.ts";
 
 /** A shop that asks the database `queries` times, 10 ms each. */
@@ -78,6 +81,64 @@ test("two traces are compared by the way to each operation", () => {
   assert.ok(gone.some(({ own, other }) => own === null && other?.name === "send"));
   assert.equal(differing(pairs, 0.5).length, 3);
   assert.equal(differing(pairsOf(usual, usual), 0.5).length, 3, "without a difference all rows are there");
+});
+
+test("a comparison keeps calls apart by the targets that both traces have", () => {
+  const side = (quote: number, replica: string) => {
+    const spans = spansOf([
+      [0, "web", "POST /", 0, 500],
+      [1, "web", "GET", 1, quote],
+      [1, "web", "GET", 450, 20],
+    ]);
+    return {
+      spans,
+      tree: treeOf(spans),
+      targets: new Map([
+        [1, "carrier"],
+        [2, replica],
+      ]),
+    };
+  };
+  const [slow, usual] = mergedSides(side(420, "pay-a"), side(20, "pay-b"));
+  assert.deepEqual(
+    pairsOf(slow, usual)
+      .slice(1)
+      .map(({ own, other, longer }) => [own?.name, other?.name, longer]),
+    [
+      ["GET carrier", "GET carrier", 400e6],
+      ["GET", "GET", 0],
+    ],
+  );
+});
+
+test("extra time names the operations that matter, and none if the selection is not slower", () => {
+  const rows = (usual: number) =>
+    [
+      { service: "web", name: "GET", target: "server.address=carrier", selected: 420, others: 20 },
+      { service: "web", name: "POST /", target: null, selected: 30, others: 25 },
+    ].map((row) => ({ ...row, total: 450, usual }));
+  const query = '{ resource.service.name = "web" && name = "GET" && span.server.address = "carrier" }';
+  assert.deepEqual(stepsOf(rows(45)), [
+    { service: "web", name: "GET", target: "carrier", query, selected: 420, others: 20 },
+  ]);
+  assert.deepEqual(stepsOf(rows(449)), []);
+  assert.deepEqual(stepsOf([]), []);
+});
+
+test("a service keeps its colour between traces, and shares it with none of the same trace", () => {
+  const known = new Map<string, number>();
+  const first = assigned([..."abc"], known);
+  assert.deepEqual(assigned([..."cba"], known), first);
+  const many = assigned([..."defghijk"], known);
+  assert.deepEqual([many.size, new Set(many.values()).size], [7, 7]);
+  assert.equal(known.get("h"), known.get("a"));
+  assert.equal(new Set(assigned([..."ha"], known).values()).size, 2);
+  assert.deepEqual(assigned([..."abc"], known), first);
+});
+
+test("Live lists spans by their start, whatever their order of arrival", () => {
+  const spans = ["02.876", "03", "01.5"].map((second) => ({ start_time: `2026-01-01T12:00:${second}Z` }));
+  assert.deepEqual(newestFirst(spans), [spans[1], spans[0], spans[2]]);
 });
 
 test("operations and calls of a trace", () => {
