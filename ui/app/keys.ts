@@ -23,24 +23,6 @@ const TABLES: Keys = { j: () => step(1), k: () => step(-1) };
 
 const active: Keys[] = [TABLES];
 
-/** The list that `?` shows. */
-export const HELP: [string, string][] = [
-  ["/", "Go to a trace, service or query"],
-  ["t", "Time range"],
-  ["j k ↓ ↑", "Next and previous row"],
-  ["Enter", "Open the row"],
-  ["→ ←", "Expand or collapse child spans"],
-  ["e", "Next error"],
-  ["c", "Next span on the critical path"],
-  ["f", "Find in trace"],
-  ["x", "Collapse or expand similar spans"],
-  ["z 0", "Zoom to the span, or reset the zoom"],
-  ["[ ]", "Previous and next trace in the search results"],
-  ["Ctrl Enter", "Run the query"],
-  ["Esc", "Back"],
-  ["?", "Show keyboard shortcuts"],
-];
-
 export function areKeysOn(): boolean {
   return remembered("keys") !== "off";
 }

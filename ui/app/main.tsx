@@ -1,18 +1,17 @@
 // The frame of all pages, and the view that the URL names.
 
 import { type ComponentType, render } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { KEY_REFUSED, WARNED } from "./ask/api.ts";
 import { useKeys } from "./keys.ts";
 import { loadMore, Outdated, useMore } from "./later.tsx";
 import { remembered } from "./memory.ts";
 import { useHasModels } from "./models/present.ts";
 import { GoTo } from "./parts/goto.tsx";
-import { Help } from "./parts/help.tsx";
 import { TimeRange } from "./parts/range.tsx";
-import { Saved } from "./parts/saved.tsx";
 import { adjust, place as here, usePlace } from "./place.ts";
 import { settings } from "./settings.ts";
+import { applyTheme } from "./trace/theme.ts";
 import { go, type Page, print } from "./url.ts";
 import { Home } from "./views/home.tsx";
 import { Search } from "./views/search.tsx";
@@ -34,13 +33,14 @@ const PAGES: [Page, string][] = [
   ["models", "Models"],
 ];
 
+applyTheme();
 // An address without a time zone has that of the reader.
 if (!here().params.tz) adjust({ tz: remembered("tz") });
 
 function Frame() {
   const place = usePlace();
   const [isHelpOpen, setHelpOpen] = useState(false);
-  const { more, problem } = useMore(!FIRST[place.page]);
+  const { more, problem } = useMore(!FIRST[place.page] || isHelpOpen);
   const View = FIRST[place.page] ?? more?.VIEWS[place.page];
   useKeys({ "?": () => setHelpOpen(true) });
   return (
@@ -74,10 +74,35 @@ function Frame() {
         <LoggedOut />
         <Warning key={[place.page, ...["tenant", "from", "to", "q"].map((name) => place.params[name])].join()} />
         {View && <View />}
-        {!View && problem && <Outdated />}
+        {(!View || isHelpOpen) && problem && <Outdated />}
       </main>
-      {isHelpOpen && <Help close={() => setHelpOpen(false)} />}
+      {isHelpOpen && more && <more.Help close={() => setHelpOpen(false)} />}
     </>
+  );
+}
+
+/** The button for saved views. Its menu is loaded when it first opens. */
+function Saved() {
+  const menu = useRef<HTMLDetailsElement>(null);
+  const [isOpen, setOpen] = useState(false);
+  const { more, problem } = useMore(isOpen);
+  const close = () => menu.current?.removeAttribute("open");
+  return (
+    <details
+      ref={menu}
+      class="saved"
+      onToggle={(event) => setOpen(event.currentTarget.open)}
+      onKeyDown={(event) => event.key === "Escape" && close()}
+      onFocusOut={(event) => menu.current?.contains(event.relatedTarget as Node) || close()}
+    >
+      <summary class="btn">Views</summary>
+      {more && <more.SavedMenu close={close} />}
+      {problem && (
+        <div class="card menu">
+          <Outdated />
+        </div>
+      )}
+    </details>
   );
 }
 

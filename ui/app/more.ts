@@ -37,10 +37,12 @@ for (const text of [viewsSheet, moreSheet, detailsSheet, modelsSheet, rulesSheet
   document.adoptedStyleSheets.push(sheet);
 }
 
-// Parts of Home and Search that most visits do not show.
+// Parts of the frame, Home and Search that most visits do not show.
 export { FlameOfMany } from "./flame/many.tsx";
 export { Welcome } from "./home/welcome.tsx";
 export { OverTime } from "./metrics/plot.tsx";
+export { Help } from "./parts/help.tsx";
+export { SavedMenu } from "./parts/saved.tsx";
 export { Comparison } from "./search/comparison.tsx";
 export { textSearch } from "./search/fields.ts";
 export { Nothing } from "./search/nothing.tsx";

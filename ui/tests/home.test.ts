@@ -8,7 +8,6 @@ import {
   differenceText,
   figuresText,
   impactText,
-  instanceFirst,
   measuredText,
   measureOf,
   originText,
@@ -17,6 +16,7 @@ import {
 } from "../app/home/incident.ts";
 import { failureQuery } from "../app/home/side.tsx";
 import { comparisonOf, parseBox, within } from "../app/search/data.ts";
+import { instanceFirst } from "../app/search/differences.tsx";
 import { range } from "../app/time.ts";
 import { parse } from "../app/url.ts";
 

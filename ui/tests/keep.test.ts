@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { metricsRule, searchRule, sqlRule } from "../app/parts/rule.ts";
+import { searchRule } from "../app/parts/rule.ts";
 import { readViews } from "../app/parts/saved.tsx";
+import { metricsRule, sqlRule } from "../app/rules/files.ts";
 
 const exprOf = (rule: string) => /expr: (.*)/.exec(rule)?.[1];
 

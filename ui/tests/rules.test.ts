@@ -1,16 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import {
-  type Alert,
-  byUrgency,
-  firing,
-  linkOf,
-  queryLink,
-  type Rule,
-  ruleText,
-  traceLink,
-  valueText,
-} from "../app/rules/data.ts";
+import { type Alert, firing, queryLink, type Rule } from "../app/rules/data.ts";
+import { byUrgency, linkOf, ruleText, traceLink } from "../app/rules/page.ts";
+import { valueText } from "../app/rules/value.ts";
 import { type Place, parse } from "../app/url.ts";
 
 const HERE: Place = { page: "rules", trace: "", params: { tenant: "shop", from: "-7d" } };
@@ -85,7 +77,24 @@ test("rules that fire or fail come first", () => {
 
 test("values of alerts are written for people", () => {
   const values = ["1.5e+00", "1.23456e-01", "1.2345678e+06", "+Inf"];
-  assert.deepEqual(values.map(valueText), ["1.5", "0.1235", "1,234,568", "+Inf"]);
+  const text = (value: string, rule: Partial<Rule>, labels = {}) => valueText({ value, labels }, { ...RULE, ...rule });
+  assert.deepEqual(
+    values.map((value) => text(value, { language: "sql" })),
+    ["1.5", "0.1235", "1,234,568", "+Inf"],
+  );
+  for (const [query, value, expected] of [
+    ["{ status = error }", "1", "1 trace"],
+    ['{ name = "GET /a-b" } | rate() by (name) > -1', "2.5", "2.5/s"],
+    ["{ } | count_over_time() > 5", "12", "12 spans"],
+    ["({ status = error } | rate()) / ({ } | rate()) > 0.05", "0.171", "17 %"],
+    ["{ } | quantile_over_time(duration, .95) > 300ms", "0.424", "424 ms"],
+    ["{ } | max_over_time(span.bytes) > 1", "7", "7"],
+    ["({ } | rate()) * 60 > 1", "7", "7"],
+  ]) {
+    assert.equal(text(value, { query }), expected, query);
+  }
+  assert.equal(text("0.424", { language: "changes" }, { kind: "latency" }), "424 ms");
+  assert.equal(text("0.33", { language: "changes" }, { kind: "errors" }), "33 %");
 });
 
 test("a firing alert belongs to the service in its labels, or else in its query", () => {

@@ -1,7 +1,7 @@
 // An incident in words, and the search that explains it.
 
 import type { Difference, Incident, Origin } from "../ask/analysis.ts";
-import { equalsUntyped, INSTANCE, POD, quote } from "../ask/traceql.ts";
+import { quote } from "../ask/traceql.ts";
 import { ALL_SELECTED, LONGEST, printBox } from "../search/data.ts";
 import { clock, count, duration, percent, period, type Range, range } from "../time.ts";
 import { go, type Place } from "../url.ts";
@@ -130,21 +130,6 @@ export function toneOf({ kind }: Incident): "errors" | "slower" {
 /** Such as `service.version = 1.5.0`. The value of a range of numbers has its own operator. */
 export function differenceText({ key, value }: Pick<Difference, "key" | "value">): string {
   return `${key.replace(/^(span|resource|event)\./, "")} ${/^[<>]= /.test(value) ? "" : "= "}${value || '""'}`;
-}
-
-/**
- * Of attributes that describe the same traces, puts the one that names the instance first. Only another resource
- * attribute, such as the version, stays ahead of it.
- */
-export function instanceFirst(difference: Difference): Difference {
-  const { group, key, value, same } = difference;
-  const [instance] = [POD, INSTANCE, "resource.host.name"].flatMap((name) => same.filter((it) => it.key === name));
-  if (!instance || group !== "common") return difference;
-  const rest = same.filter((it) => it !== instance);
-  if (key.startsWith("resource.")) return { ...difference, same: [instance, ...rest] };
-  // The server names only the service of the first attribute, which may be a caller.
-  const condition = equalsUntyped(instance.key, instance.value);
-  return { ...difference, ...instance, condition, service: null, same: [{ key, value }, ...rest] };
 }
 
 /** The minimum healthy time that "Why?" shows before an incident. */

@@ -1,22 +1,34 @@
 // All keys, and what the browser keeps: theme and whether single keys do anything.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { areKeysOn, HELP, switchKeys } from "../keys.ts";
+import { areKeysOn, switchKeys } from "../keys.ts";
 import { remember, remembered } from "../memory.ts";
 import { settings } from "../settings.ts";
-import { coloursChanged } from "../trace/theme.ts";
+import { applyTheme, coloursChanged } from "../trace/theme.ts";
+
+/** The list that `?` shows. */
+const HELP: [string, string][] = [
+  ["/", "Go to a trace, service or query"],
+  ["t", "Time range"],
+  ["j k ↓ ↑", "Next and previous row"],
+  ["Enter", "Open the row"],
+  ["→ ←", "Expand or collapse child spans"],
+  ["e", "Next error"],
+  ["c", "Next span on the critical path"],
+  ["f", "Find in trace"],
+  ["x", "Collapse or expand similar spans"],
+  ["z 0", "Zoom to the span, or reset the zoom"],
+  ["[ ]", "Previous and next trace in the search results"],
+  ["Ctrl Enter", "Run the query"],
+  ["Esc", "Back"],
+  ["?", "Show keyboard shortcuts"],
+];
 
 const THEMES = [
   ["", "system default"],
   ["light", "light"],
   ["dark", "dark"],
 ];
-
-export function applyTheme() {
-  const theme = remembered("theme");
-  if (theme) document.documentElement.dataset.theme = theme;
-  else delete document.documentElement.dataset.theme;
-}
 
 export function Help({ close }: { close: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
@@ -68,5 +80,3 @@ export function Help({ close }: { close: () => void }) {
     </dialog>
   );
 }
-
-applyTheme();

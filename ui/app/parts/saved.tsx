@@ -17,12 +17,11 @@ export function readViews(text: string): View[] {
   }
 }
 
-export function Saved() {
-  const menu = useRef<HTMLDetailsElement>(null);
+export function SavedMenu({ close }: { close: () => void }) {
+  const menu = useRef<HTMLDivElement>(null);
   const [problem, setProblem] = useState("");
   const [, redraw] = useState({});
   const views = () => readViews(remembered("views"));
-  const close = () => menu.current?.removeAttribute("open");
   /** Replaces the view of this name. Reads the list anew, because another tab may have changed it. */
   const replace = (name: string, by: View[]) => {
     const all = [...views().filter(([other]) => other !== name), ...by].sort(([a], [b]) => a.localeCompare(b));
@@ -39,39 +38,30 @@ export function Saved() {
     form.reset();
   };
   return (
-    <details
-      ref={menu}
-      class="saved"
-      onToggle={() => redraw({})}
-      onKeyDown={(event) => event.key === "Escape" && close()}
-      onFocusOut={(event) => menu.current?.contains(event.relatedTarget as Node) || close()}
-    >
-      <summary class="btn">Views</summary>
-      <div class="card menu" tabIndex={-1}>
-        <ul aria-label="Saved views">
-          {views().map(([name, href]) => (
-            <li key={name}>
-              <a href={href} onClick={close}>
-                {name}
-              </a>
-              <button type="button" aria-label={`Delete ${name}`} onClick={() => replace(name, [])}>
-                ×
-              </button>
-            </li>
-          ))}
-        </ul>
-        <form onSubmit={save}>
-          <span class="field">
-            <input name="name" aria-label="View name" placeholder="View name" maxLength={80} required />
-          </span>
-          <button class="btn main" type="submit">
-            Save
-          </button>
-        </form>
-        <p class={problem ? "bad" : "quiet"} role="status">
-          {problem || "Views are saved in this browser only."}
-        </p>
-      </div>
-    </details>
+    <div ref={menu} class="card menu" tabIndex={-1}>
+      <ul aria-label="Saved views">
+        {views().map(([name, href]) => (
+          <li key={name}>
+            <a href={href} onClick={close}>
+              {name}
+            </a>
+            <button type="button" aria-label={`Delete ${name}`} onClick={() => replace(name, [])}>
+              ×
+            </button>
+          </li>
+        ))}
+      </ul>
+      <form onSubmit={save}>
+        <span class="field">
+          <input name="name" aria-label="View name" placeholder="View name" maxLength={80} required />
+        </span>
+        <button class="btn main" type="submit">
+          Save
+        </button>
+      </form>
+      <p class={problem ? "bad" : "quiet"} role="status">
+        {problem || "Views are saved in this browser only."}
+      </p>
+    </div>
   );
 }

@@ -2,7 +2,8 @@
 
 import { useState } from "preact/hooks";
 import type { Difference } from "../ask/analysis.ts";
-import { differenceText, instanceFirst } from "../home/incident.ts";
+import { equalsUntyped, INSTANCE, POD } from "../ask/traceql.ts";
+import { differenceText } from "../home/incident.ts";
 import { useLoad } from "../parts/load.tsx";
 import { usePlace } from "../place.ts";
 import { duration, percent, type Range } from "../time.ts";
@@ -17,6 +18,21 @@ interface Props {
   title: string;
   differences: Difference[];
   follow: (difference: Difference) => void;
+}
+
+/**
+ * Of attributes that describe the same traces, puts the one that names the instance first. Only another resource
+ * attribute, such as the version, stays ahead of it.
+ */
+export function instanceFirst(difference: Difference): Difference {
+  const { group, key, value, same } = difference;
+  const [instance] = [POD, INSTANCE, "resource.host.name"].flatMap((name) => same.filter((it) => it.key === name));
+  if (!instance || group !== "common") return difference;
+  const rest = same.filter((it) => it !== instance);
+  if (key.startsWith("resource.")) return { ...difference, same: [instance, ...rest] };
+  // The server names only the service of the first attribute, which may be a caller.
+  const condition = equalsUntyped(instance.key, instance.value);
+  return { ...difference, ...instance, condition, service: null, same: [{ key, value }, ...rest] };
 }
 
 export function Group({ title, differences, follow }: Props) {

@@ -1,5 +1,7 @@
 // Colours of the style sheet for what is drawn on a canvas.
 
+import { remembered } from "../memory.ts";
+
 export interface Colours {
   services: string[];
   other: string;
@@ -25,6 +27,12 @@ for (const query of [dark, forced]) {
     known = undefined;
     dispatchEvent(new Event("colours"));
   });
+}
+
+export function applyTheme() {
+  const theme = remembered("theme");
+  if (theme) document.documentElement.dataset.theme = theme;
+  else delete document.documentElement.dataset.theme;
 }
 
 /** Forgets the colours, after the reader chose another theme. */

@@ -4,21 +4,9 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { problemText } from "../ask/api.ts";
 import { usePlace } from "../place.ts";
-import {
-  type Alert,
-  byUrgency,
-  type Group,
-  type Listing,
-  linkOf,
-  listing,
-  queryLink,
-  type Rule,
-  ruleText,
-  type State,
-  stateOf,
-  traceLink,
-} from "../rules/data.ts";
+import { type Alert, type Group, type Listing, listing, queryLink, type Rule } from "../rules/data.ts";
 import { FirstRule } from "../rules/first.tsx";
+import { byUrgency, linkOf, ruleText, type State, stateOf, traceLink } from "../rules/page.ts";
 import { valueText } from "../rules/value.ts";
 import { clock, count, duration } from "../time.ts";
 import { Long } from "../trace/long.tsx";

@@ -1,0 +1,27 @@
+// Rule files for metrics and SQL. The first page needs only those of `parts/rule.ts`.
+
+import { name } from "../ask/sql.ts";
+import { file, scalar } from "../parts/rule.ts";
+
+/** Without a threshold, every series would be an alert all the time. So a query that has none gets `largest`. */
+export function metricsRule(query: string, largest: number): string {
+  const [, body, hints = ""] = /^(.*?)(\s*\bwith\s*\([^()]*\))?$/s.exec(query.trim()) ?? [];
+  const hasThreshold = /[<>=]\s*-?[\d.]+\w*$/.test(body);
+  const threshold = Number(largest.toPrecision(3)).toLocaleString("en-US", {
+    useGrouping: false,
+    maximumFractionDigits: 12,
+  });
+  const expr = hasThreshold ? query : `${body} > ${threshold}${hints}`;
+  const comment = `One alert per series.${hasThreshold ? "" : " The threshold is the maximum in the chart."}`;
+  return file("Series", comment, [`expr: ${scalar(expr)}`, "window: 5m", "for: 2m"]);
+}
+
+/** A rule needs the column `value`. If `columns` lack it, the first number takes its place. */
+export function sqlRule(statement: string, columns: string[], kinds: string[]): string {
+  const labels = columns.filter((_, at) => kinds[at] === "text").map(name);
+  const number = columns[kinds.indexOf("number")];
+  const list = [...labels, `${number === undefined ? 1 : name(number)} AS value`].join(", ");
+  const text = columns.includes("value") ? statement : `SELECT ${list} FROM (\n${statement}\n)`;
+  const comment = "One alert per row. String columns become labels. $start and $end are the window.";
+  return file("Rows", comment, [`sql: ${scalar(text)}`, "window: 5m"]);
+}
