@@ -47,6 +47,9 @@ const FINE_FRACTION: f64 = 0.25;
 const COUNTS_FACTOR: f64 = 2.0;
 /// So may the minute table of services. Most dashboards read it, and a row is much cheaper than its spans.
 const SERVICE_MINUTES_FACTOR: f64 = 2.0;
+/// Once its rows are counted, that table may be this much larger. For a single missing minute, a query
+/// would read whole batches of the span table.
+const COUNTED_MINUTES_FACTOR: f64 = 1.5;
 /// The factor for an hour table whose minutes are stored too. For a few minutes, it would be a copy of them.
 const REDUNDANT_FACTOR: f64 = 0.125;
 /// A table is not counted if it is predicted to have this many times the rows that it may have.
@@ -412,7 +415,11 @@ impl TablesBuilder {
         let rows = chunk.rows.len() + ROWS_PER_KEY * chunk.keys.len() + ROWS_PER_CHUNK;
         let is_redundant = TABLES[table].slot_seconds == HOUR_SECONDS
             && !self.directory.missing[table - 1].meets(seconds);
-        let factor = if is_redundant { REDUNDANT_FACTOR } else { 1.0 };
+        let factor = match table {
+            _ if is_redundant => REDUNDANT_FACTOR,
+            SERVICE_MINUTES_TABLE => COUNTED_MINUTES_FACTOR,
+            _ => 1.0,
+        };
         let unused_rows = spans as f64 * self.rows_per_span_max(table) * factor - rows as f64;
         if unused_rows >= 0.0 {
             // A patch block adds sparse chunks to times that have dense ones. Leaving them out would

@@ -233,8 +233,14 @@ impl ServiceHeader<'_> {
             let (rows, mut left, mut column) = (from.number::<u32>()?, from.number::<u32>()?, 0);
             columns.clear();
             while left > 0 && column < end {
-                column = usize::saturating_add(column, from.number()?);
-                let code: u32 = from.number()?;
+                let (step, code) = match *from.0 {
+                    [step @ ..0x80, code @ ..0x80, ref rest @ ..] => {
+                        from.0 = rest;
+                        (step.into(), code.into())
+                    }
+                    _ => (from.number()?, from.number::<u32>()?),
+                };
+                column = usize::saturating_add(column, step);
                 if let Some(number) = *numbers.get(column).ok_or_else(corrupt)? {
                     columns.push((number, code));
                 }
