@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { aroundAlert, filledRange, merged, slidingRanges, withoutThresholds } from "../app/metrics/alert.ts";
 import { coloursOf, keysOf } from "../app/metrics/colours.ts";
-import { type Answer, finishedSteps } from "../app/metrics/data.ts";
+import { type Answer, finishedSteps, withExactQuantiles } from "../app/metrics/data.ts";
 import { asQuery, traceqlOf } from "../app/search/text.ts";
 
 test("TraceQL stays as it is, and a condition gets its braces", () => {
@@ -24,8 +24,23 @@ test("TraceQL stays as it is, and a condition gets its braces", () => {
     ["log.severity_text=WARN", 'event.log.severity_text = "WARN"'],
     ["event:name = exception", 'event:name = "exception"'],
     ["span:status = error", "span:status = error"],
+    ["status>=500", "(span.http.response.status_code >= 500 || span.http.status_code >= 500)"],
   ]) {
     assert.equal(asQuery(typed), `{ ${condition} }`);
+  }
+});
+
+test("a query with estimated quantiles has an exact form", () => {
+  const p99 = "{ } | quantile_over_time(duration, .99)";
+  for (const [query, exact] of [
+    [p99, `${p99} with (exact=true)`],
+    [`${p99} > 0.5 // slow`, `${p99} > 0.5 // slow\nwith (exact=true)`],
+    [`${p99} with (sample=0.1)`, `${p99} with (exact=true, sample=0.1)`],
+    [`${p99} with(exact = false)`, `${p99} with(exact=true)`],
+    [`${p99} with (exact=true)`, undefined],
+    ["{ } | rate()", undefined],
+  ]) {
+    assert.equal(withExactQuantiles(query ?? ""), exact);
   }
 });
 

@@ -203,7 +203,9 @@ function OtherChanges({ answer, utc }: { answer: Answer; utc: boolean }) {
   if (harmless.length + releases.length === 0) return null;
   return (
     <details class="other-changes" open={harmless.some(({ id }) => id === place.params.incident)}>
-      <summary>Releases and changes without impact ({harmless.length + releases.length})</summary>
+      <summary>
+        Releases ({releases.length}), changes without impact ({harmless.length})
+      </summary>
       {releases.map((release) => (
         <a
           key={releaseText(release, utc)}

@@ -59,9 +59,22 @@ export async function query(
   return answer;
 }
 
+const QUANTILE = /\bquantile_over_time\b/;
+const EXACT = /\bexact\s*=\s*true\b/;
+const INEXACT = /\bexact\s*=\s*false\b/;
+const HINTS = /\bwith\s*\((?=[^()]*\)\s*$)/;
+
 /** Returns true if a 0 in the answer stands for no spans. An exact quantile of an attribute can really be 0. */
 export function hasFalseZeros(query: string): boolean {
-  return /\bquantile_over_time\b/.test(query) && (isDuration(query) || !/\bexact\s*=\s*true\b/.test(query));
+  return QUANTILE.test(query) && (isDuration(query) || !EXACT.test(query));
+}
+
+/** Returns the query with `exact=true`, or undefined if it estimates no quantile. */
+export function withExactQuantiles(query: string): string | undefined {
+  if (!QUANTILE.test(query) || EXACT.test(query)) return undefined;
+  if (INEXACT.test(query)) return query.replace(INEXACT, "exact=true");
+  if (HINTS.test(query)) return query.replace(HINTS, "$&exact=true, ");
+  return `${query}${query.includes("//") ? "\n" : " "}with (exact=true)`;
 }
 
 /** The API sends 0 as the quantile of an interval without spans. As a value it would lower the mean. */

@@ -17,7 +17,15 @@ import { count, duration, type Range, stepOf } from "../time.ts";
 import { change, go, type Place, print } from "../url.ts";
 import { type Chart, chartOf } from "./alert.ts";
 import { keysOf } from "./colours.ts";
-import { type Exemplar, finishedSteps, isDuration, mean, type Series, withoutGaps } from "./data.ts";
+import {
+  type Exemplar,
+  finishedSteps,
+  isDuration,
+  mean,
+  type Series,
+  withExactQuantiles,
+  withoutGaps,
+} from "./data.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
@@ -41,15 +49,15 @@ interface Props {
   move: (ms: number | null) => void;
   /** The time of an alert's evaluation, or 0. */
   alert?: number;
-  /** True if an editor above the chart already shows syntax errors. */
-  hasEditor?: boolean;
+  /** Replaces the query in the editor above the chart, which also shows its syntax errors. */
+  edit?: (query: string) => void;
   /** The colours of a page with several charts. `report` tells the page which series this chart has. */
   colours?: Map<string, number>;
   report?: (keys: string[]) => void;
 }
 
 export function MetricsPlot(props: Props) {
-  const { query, range, step, style, utc, tenant, cursor, move, alert = 0, hasEditor, colours, report } = props;
+  const { query, range, step, style, utc, tenant, cursor, move, alert = 0, edit, colours, report } = props;
   const place = usePlace();
   const [answer, setAnswer] = useState<(Chart & { finished: number }) | null>(null);
   const [problem, setProblem] = useState("");
@@ -75,7 +83,7 @@ export function MetricsPlot(props: Props) {
     );
     return () => stop.abort();
   }, [query, range, every, alert, tenant]);
-  if (hasEditor && problem.includes("parse error at")) return null;
+  if (edit && problem.includes("parse error at")) return null;
   if (problem) {
     return (
       <pre class="notice bad" role="alert">
@@ -93,6 +101,7 @@ export function MetricsPlot(props: Props) {
   if (series.length === 0) return <Nothing query={query} range={range} utc={utc} />;
   const isTime = isDuration(query);
   const show = (value: number) => (isTime ? duration(value * 1e9) : plain(value));
+  const exact = withExactQuantiles(query);
   const points = buckets
     ? []
     : apart(
@@ -129,6 +138,16 @@ export function MetricsPlot(props: Props) {
       />
       {answer.partial && <p class="notice bad">{answer.partial}</p>}
       {answer.note && <p class="chart-note quiet">{answer.note}</p>}
+      {exact && (
+        <p class="chart-note">
+          These quantiles are estimates, and can be off by a factor of two.{" "}
+          {edit && (
+            <button class="link" type="button" onClick={() => edit(exact)}>
+              Compute exact quantiles
+            </button>
+          )}
+        </p>
+      )}
       {!buckets && (
         <SeriesTable
           series={series}

@@ -47,9 +47,11 @@ export async function check(
   const at = encoder.encode(query.slice(0, caret)).length;
   const { error, expected } = await json<Checked>(`/api/traceql?at=${at}&q=${encodeURIComponent(query)}`, signal);
   const place = (byte: number) => decoder.decode(bytes.subarray(0, byte)).length;
+  // The server's messages are worded as Tempo's.
+  const message = error?.message.replace("unexpected $end", "the query is incomplete") ?? "";
   return {
     problem: error && {
-      message: error.advice ? `${error.message} – ${error.advice}` : error.message,
+      message: error.advice ? `${message} – ${error.advice}` : message,
       place: error.start === null || error.end === null ? null : [place(error.start), place(error.end)],
     },
     expected: expected && {

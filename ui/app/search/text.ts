@@ -21,6 +21,8 @@ const PAIR = new RegExp(
   String.raw`^(${KEY})\s*(${OPERATOR})\s*(${VALUE})($|(?:${SEPARATOR})(?=${KEY}\s*(?:${OPERATOR})))`,
   "i",
 );
+/** A span's own status is never a number, so `status=500` means these. */
+const HTTP_STATUS_FIELDS = ["span.http.response.status_code", "span.http.status_code"];
 /** Attributes that only events have. */
 const EVENT_KEY = /^(exception\.|log\.(body|severity_number|severity_text)$)/;
 
@@ -74,6 +76,9 @@ function conditionOf(key: string, operator: string, value: string): string | und
   const field = key === "service" ? "resource.service.name" : isField ? key : attribute(scope, key);
   const term = (operand: string) => `${field} ${operator} ${operand}`;
   const bare = unquoted(value);
+  if (key === "status" && /^\d{3}$/.test(bare) && !operator.endsWith("~")) {
+    return `(${HTTP_STATUS_FIELDS.map((field) => `${field} ${operator} ${bare}`).join(" || ")})`;
+  }
   if (ENUM_FIELD.test(key)) return term(bare.toLowerCase());
   if (DURATION_FIELD.test(key) || OPERAND.test(value)) return term(value);
   const string = value.startsWith('"') ? value : quote(value);

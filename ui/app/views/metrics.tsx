@@ -52,6 +52,7 @@ export function Metrics() {
     if (printList(wanted) === printList(queries)) setRound((round) => round + 1);
     else open(change(place, { q: printList(wanted) }));
   };
+  const replace = (at: number, text: string) => run(queries.map((other, place) => (place === at ? text : other)));
   const suggestion = NEXT.find((query) => !queries.includes(query)) ?? NEXT[0];
   return (
     <div class="page metrics">
@@ -87,7 +88,7 @@ export function Metrics() {
           <Ask
             query={query}
             range={within}
-            run={(text) => run(queries.map((other, place) => (place === at ? text : other)))}
+            run={(text) => replace(at, text)}
             action="Run"
             label={`TraceQL metrics, query ${at + 1}`}
           >
@@ -113,7 +114,7 @@ export function Metrics() {
               cursor={cursor}
               move={move}
               alert={Number(place.params.alert) || 0}
-              hasEditor
+              edit={(text) => replace(at, text)}
               colours={colours}
               report={(own) => setKeys((all) => Object.assign([...all], { [at]: own }))}
             />
