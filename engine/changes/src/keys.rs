@@ -41,6 +41,15 @@ pub(crate) fn is_outcome(key: Key<'_>) -> bool {
     }
 }
 
+/// Returns whether an attribute only links a log record to its span. Skein adds some of these, and
+/// the logging instrumentation of Python and Java copies the span's context into every record.
+pub(crate) fn is_log_correlation(key: Key<'_>) -> bool {
+    let Key::Event(name) = key else { return false };
+    matches!(name, "skein.log" | "skein.log.time" | "skein.log.keys")
+        || matches!(name, "otelTraceID" | "otelSpanID" | "otelTraceSampled" | "otelServiceName")
+        || matches!(name, "trace_id" | "span_id" | "trace_flags")
+}
+
 /// Returns whether the numbers of an attribute are amounts, so that a range of them has a meaning.
 pub(crate) fn is_amount(field: &FieldRef) -> bool {
     let labels = ["id", "pid", "port", "code", "offset", "timestamp", "time", "sequence"];

@@ -8,7 +8,6 @@ use skein_traceql::{FieldRef, Intrinsic, Query, Static};
 
 use crate::{
     answers::{Difference, Group, KeyValue},
-    exceptions::LOGGED,
     forest::Forest,
     keys, names,
     spans::{AttributeId, StoredKey, TEXT_BYTES_MAX, Value},
@@ -146,7 +145,8 @@ fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, F
     facts.retain(|(_, fact), _| match fact {
         Fact::Name(name) => names.contains(name),
         Fact::Attribute(id) => {
-            !spans.incomplete.contains(&spans.stored_key(*id)) && spans.key(*id) != LOGGED
+            !spans.incomplete.contains(&spans.stored_key(*id))
+                && !keys::is_log_correlation(spans.key(*id))
         }
         Fact::Failed => true,
     });

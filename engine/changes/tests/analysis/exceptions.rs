@@ -15,6 +15,8 @@ fn logged(mut span: Stored, kind: &'static str, message: &'static str) -> Stored
         (Key::Event("exception.type"), Value::Text(kind)),
         (Key::Event("exception.message"), Value::Text(message)),
         (Key::Event("skein.log"), Value::Int(0)),
+        (Key::Event("skein.log.keys"), Value::Text("exception.type")),
+        (Key::Event("otelServiceName"), Value::Text("shop")),
     ]);
     span
 }
@@ -45,7 +47,9 @@ fn a_new_caught_exception_is_listed_but_is_no_incident() {
     assert!(found.summary.starts_with(words), "{found:?}");
     assert!(found.query.ends_with("&& event.exception.type = \"KeyError\" }"), "{found:?}");
     assert!(!found.traces.is_empty() && found.impact.affected() == 0, "{found:?}");
-    assert!(!format!("{found:?}").contains("skein.log"), "{found:?}");
+    for key in ["skein.log", "otelServiceName"] {
+        assert!(!format!("{found:?}").contains(key), "{found:?}");
+    }
 }
 
 #[test]
