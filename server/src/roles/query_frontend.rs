@@ -179,6 +179,8 @@ impl Api {
         let mut pages = other_pages.fallback_service(http::router(self.0.clone(), paths));
         if settings.ui.enabled {
             pages = page(pages);
+            let url = ui_url(addresses.http, listeners.http_tls.is_some());
+            tracing::info!(%url, "serving the web UI");
         }
         let rpc_on_http_port = settings.stream_over_http_enabled.then(rpc);
         // `localhost` has two addresses, each with its own socket.
@@ -245,6 +247,16 @@ fn receivers(settings: &Settings, addresses: &Addresses) -> Router {
     let path = format!("{}/api/receivers", settings.http_api_prefix);
     Router::new()
         .route(&path, get(move || async move { ([(CONTENT_TYPE, "application/json")], json) }))
+}
+
+/// Returns the URL at which a browser on this machine finds the web UI.
+fn ui_url(http: std::net::SocketAddr, has_tls: bool) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    if http.ip().is_unspecified() {
+        format!("{scheme}://localhost:{}", http.port())
+    } else {
+        format!("{scheme}://{http}")
+    }
 }
 
 /// Facts about this server that the page needs.
