@@ -160,9 +160,15 @@ impl SpanPages {
             return Ok(None);
         }
         let own = Self::plan(planning, usable, &TableScan::default()).await?;
-        let is_cheaper =
-            own.cost + own.left_spans < cost + tables.pages.cost + tables.pages.left_spans;
+        let is_cheaper = own.cpu_cost() < cost + tables.pages.cpu_cost();
         Ok((is_cheaper && own.spared_spans > 0).then_some(own))
+    }
+
+    /// Adds the shapes and the remaining scan to `cost`. A comparison with a scan leaves the shapes out,
+    /// because it also ignores the requests for blocks.
+    fn cpu_cost(&self) -> u64 {
+        let shapes: u64 = self.pages.iter().map(|it| SpanQuery::shape_cost_of(&it.page)).sum();
+        self.cost + shapes + self.left_spans
     }
 
     async fn of_segment(
@@ -313,7 +319,7 @@ impl Remainder<'_> {
         });
         let read = |page| PageRead { batch: batch.clone(), page };
         Ok(SpanPages {
-            cost: self.query.cost_of(&pages) + SpanQuery::shape_cost_of(&pages),
+            cost: self.query.cost_of(&pages),
             pages: pages.into_iter().map(read).collect(),
             ..own
         })

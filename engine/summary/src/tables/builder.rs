@@ -415,18 +415,18 @@ impl TablesBuilder {
         let rows = chunk.rows.len() + ROWS_PER_KEY * chunk.keys.len() + ROWS_PER_CHUNK;
         let is_redundant = TABLES[table].slot_seconds == HOUR_SECONDS
             && !self.directory.missing[table - 1].meets(seconds);
-        let factor = match table {
-            _ if is_redundant => REDUNDANT_FACTOR,
-            SERVICE_MINUTES_TABLE => COUNTED_MINUTES_FACTOR,
-            _ => 1.0,
-        };
-        let unused_rows = spans as f64 * self.rows_per_span_max(table) * factor - rows as f64;
+        let factor = if is_redundant { REDUNDANT_FACTOR } else { 1.0 };
+        let allowed_rows = spans as f64 * self.rows_per_span_max(table) * factor;
+        let unused_rows = allowed_rows - rows as f64;
         if unused_rows >= 0.0 {
             // A patch block adds sparse chunks to times that have dense ones. Leaving them out would
             // make those useless too.
             if !FINE_TABLES.contains(&table) {
                 self.sparse_rows[table] += unused_rows;
             }
+            return true;
+        }
+        if table == SERVICE_MINUTES_TABLE && rows as f64 <= allowed_rows * COUNTED_MINUTES_FACTOR {
             return true;
         }
         let fits = rows as f64 <= self.sparse_rows[table];
@@ -520,5 +520,18 @@ mod tests {
                 [&sparse, &dense, &sparse, &sparse].map(|it| builder.has_room(table, it, &hour));
             assert_eq!(fits, [false, true, true, false], "table {table}");
         }
+    }
+
+    #[test]
+    fn counted_minutes_of_services_may_exceed_their_allowance_a_little() {
+        let mut builder = TablesBuilder::new(TableLimits::DEFAULT, &[], 0, 1 << 20);
+        let rows_per_span = builder.rows_per_span_max(SERVICE_MINUTES_TABLE);
+        let hour = std::iter::once(0..3_600).collect::<Ranges>();
+        let fits = [1.3, 1.7].map(|excess| {
+            let mut rows = vec![Row::default(); 10_000];
+            rows[0].count = (10_000.0 / excess / rows_per_span) as u64;
+            builder.has_room(SERVICE_MINUTES_TABLE, &Chunk { rows, ..Chunk::default() }, &hour)
+        });
+        assert_eq!(fits, [true, false]);
     }
 }

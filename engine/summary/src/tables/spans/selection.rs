@@ -120,10 +120,10 @@ impl SpanQuery {
         rows * if self.has_key_per_row() { DURATION_ROW_COST } else { 1 } / 2
     }
 
-    /// Estimates the further work for the shapes of `pages`. With many optional keys, most rows have a
+    /// Estimates the further work for the shapes of `page`. With many optional keys, most rows have a
     /// shape of their own.
-    pub fn shape_cost_of(pages: &[ChosenPage]) -> u64 {
-        pages.iter().map(|page| page.header.bytes).sum::<u64>() / HEADER_BYTES_PER_SPAN
+    pub fn shape_cost_of(page: &ChosenPage) -> u64 {
+        page.header.bytes / HEADER_BYTES_PER_SPAN
     }
 
     /// Extends `seconds` to the slots in which spans are added up.
