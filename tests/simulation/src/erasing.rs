@@ -155,6 +155,7 @@ impl Simulation {
 
     /// Reads the receipts of the tenant's open requests, and checks what they promise.
     pub fn follow_requests(&mut self) {
+        self.change_finished_masks(false, Fate::Masking, Fate::Masked);
         if self.tenant().open.is_empty() {
             return;
         }
@@ -199,6 +200,23 @@ impl Simulation {
     pub fn hide_masked_traces(&mut self) {
         let requests = self.tenants.iter_mut().flat_map(|tenant| &mut tenant.open);
         requests.for_each(|request| request.rewritten = None);
+        self.change_finished_masks(true, Fate::Masked, Fate::Masking);
+    }
+
+    /// Changes the fate of the traces of finished masks, of those that a move has opened again or of the others.
+    fn change_finished_masks(&mut self, is_reopened: bool, from: Fate, to: Fate) {
+        for tenant in &mut self.tenants {
+            let is_meant = |request: &&Request| {
+                let path = deletions::open_path(&tenant.id, request.id);
+                request.is_mask
+                    && self.bucket.state().objects.contains_key(path.as_ref()) == is_reopened
+                    && tenant.open.iter().all(|open| open.user != request.user)
+            };
+            let users = tenant.erased.iter().filter(is_meant).map(|it| it.user.clone());
+            for user in users.collect::<Vec<_>>() {
+                tenant.set_fate(&user, to, |trace| trace.fate == from);
+            }
+        }
     }
 
     fn finish(&mut self, request: Request) {

@@ -130,8 +130,8 @@ impl Simulation {
             self.reach(Situation::ErasedTraceCopiedBack);
         }
         let has_stale_request = stale.keys().any(|path| path.starts_with("@deletions/open/"));
-        self.bucket.state().objects.extend(stale);
         self.hide_masked_traces();
+        self.bucket.state().objects.extend(stale);
         for tenant in &mut self.tenants {
             tenant.set_policy(tenant.policy);
             // A known limit: an original that returns after downsampling counts like a resent span.

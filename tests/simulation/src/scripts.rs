@@ -83,6 +83,8 @@ pub enum Script {
     MoveWithCancelledMask,
     /// The first copy has a downsampled block that expires. Then a late span of its trace is masked.
     MoveWithBlockThatExpiredBeforeMask,
+    /// The first copy has a downsampled block. Two of its traces get late spans, and one of them is masked.
+    MoveWithLateSpanBesideMask,
     /// An old copy overwrites the store, including its manifest, after a deletion.
     OldCopyOverStore,
     /// The blocks and the catalog return to their state before an erasure.
@@ -145,7 +147,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -170,6 +172,7 @@ impl Script {
         Self::MoveWithCancellation,
         Self::MoveWithCancelledMask,
         Self::MoveWithBlockThatExpiredBeforeMask,
+        Self::MoveWithLateSpanBesideMask,
         Self::OldCopyOverStore,
         Self::ExactRollback,
         Self::ExpiredObjects,
@@ -426,6 +429,19 @@ impl Script {
                 take(world, &[Index, Erase(mask), hours(3), hours(3), hours(3)]);
                 assert_eq!(world.tenant().erased.len(), 1);
                 world.take(EndMove);
+            }
+            Self::MoveWithLateSpanBesideMask => {
+                let errors = Send(Traffic::Errors);
+                take(world, &[errors, errors, errors, errors, Index, hours(14 * 24), BeginMove]);
+                let first = world.tenant().traces.values().next().unwrap();
+                let mut others = world.tenant().traces.values().filter(|it| it.user != first.user);
+                let (masked, late) = (first.id, others.next().unwrap().id);
+                world.send_late_to(&[masked, late, late], false);
+                world.subject = Some(masked);
+                let mask = Erasure { is_mask: true, is_by_query: false, is_of_subject: true };
+                take(world, &[Erase(mask), hours(3), Index, hours(3), hours(3)]);
+                assert_eq!(world.tenant().erased.len(), 1);
+                take(world, &[EndMove, hours(24), hours(14 * 24)]);
             }
             Self::LostMetaOfNewPatch => {
                 take(world, &[send, Flush, SendLate(Late::Any), Index]);

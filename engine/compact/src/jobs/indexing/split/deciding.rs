@@ -19,7 +19,7 @@ use crate::jobs::{
 
 /// The most ranges in the times of a listed trace.
 const LISTED_TIMES_MAX: usize = 4;
-/// A listed trace is not patched with new blocks that arrived more than this after its last piece.
+/// A listed trace is not patched with blocks that arrived more than this after its last piece.
 const EXTENSION_NANOS_MAX: u64 = 3 * HOUR_NANOS;
 
 pub(super) struct Deciding<'a> {
@@ -38,6 +38,9 @@ impl Deciding<'_> {
     /// blocks.
     pub(super) async fn all(&self, confirmed: Confirmed, found: &mut Found) -> Result<()> {
         let Confirmed { mut pieces, doubtful } = confirmed;
+        let split = pieces.values().filter(|own| own.len() > 1).flatten();
+        let newest = split.map(|it| self.holders[it.holder].meta.created_unix_nano).max();
+        let arrival = newest.max(self.holders.last_arrival_unix_nano()).unwrap_or(0);
         for trace in &self.indexing.manifest.split {
             let (own, doubt) =
                 (pieces.remove(&trace.id).unwrap_or_default(), doubtful.get(&trace_hash(trace.id)));
@@ -51,11 +54,9 @@ impl Deciding<'_> {
                 found.listed.push(postponed());
             } else if doubt.is_some() || (own.len() > 1 && !self.fits(&own)) {
                 self.list(postponed(), own, doubt, found).await?;
-            } else if own.len() > 1 && self.extends_retention(&own) {
-                // It stays due, so a job without new blocks follows.
-                let mut trace = trace.clone();
-                self.extend(&mut trace, &own, None);
-                found.listed.push(trace);
+            } else if own.len() > 1 && self.extends_retention(&own, arrival) {
+                // It stays due, so a job without the newer blocks follows.
+                found.listed.push(self.extended(trace.clone(), &own, None));
             } else if own.len() > 1 {
                 found.traces.push(own);
             }
@@ -66,7 +67,7 @@ impl Deciding<'_> {
             if own.len() < 2 && doubt.is_none() {
                 continue;
             }
-            let mut trace = SplitTrace {
+            let trace = SplitTrace {
                 id,
                 times: Ranges::default(),
                 arrived_unix_nano: 0,
@@ -84,10 +85,9 @@ impl Deciding<'_> {
             // A rebuilt catalog has lost the list, and finds such a trace only with the first full blocks.
             if found.listed.len() < LISTED_MAX / 2
                 && own.iter().all(|it| self.holders[it.holder].meta.stage_nanos() > 0)
-                && self.extends_retention(&own)
+                && self.extends_retention(&own, arrival)
             {
-                self.extend(&mut trace, &own, None);
-                found.listed.push(trace);
+                found.listed.push(self.extended(trace, &own, None));
                 continue;
             }
             let can_patch = own.len() > 1 && self.fits(&own);
@@ -107,18 +107,17 @@ impl Deciding<'_> {
         spans <= limits.patch_spans && bytes <= limits.patch_bytes()
     }
 
-    /// Returns true if a patch would extend the retention of `pieces`, because it gets the arrival of
-    /// the new blocks. The rest of an oversized trace may fit only when its first pieces have expired.
-    fn extends_retention(&self, pieces: &[Piece]) -> bool {
-        let arrival = self.holders.last_arrival_unix_nano().unwrap_or(0);
+    /// Returns true if a patch would extend the retention of `pieces`, because it gets the `arrival` of
+    /// its newest source. The rest of an oversized trace may fit only when its first pieces have expired.
+    fn extends_retention(&self, pieces: &[Piece], arrival: u64) -> bool {
         let cutoff = arrival.saturating_sub(EXTENSION_NANOS_MAX);
         pieces.iter().all(|it| self.holders[it.holder].meta.created_unix_nano < cutoff)
     }
 
-    /// Adds the times and arrivals of `pieces` to `trace`, and the times in `doubt`.
-    fn extend(&self, trace: &mut SplitTrace, pieces: &[Piece], doubt: Option<&Ranges>) {
+    /// Adds the times and arrivals of `own` to `trace`, and the times in `doubt`.
+    fn extended(&self, mut trace: SplitTrace, own: &[Piece], doubt: Option<&Ranges>) -> SplitTrace {
         let mut times = trace.times.ranges().to_vec();
-        for piece in pieces {
+        for piece in own {
             times.push(piece.seconds.clone());
             times.extend(piece.may_lack_starts.then_some(0..1));
             let arrived = self.holders[piece.holder].meta.created_unix_nano;
@@ -126,6 +125,7 @@ impl Deciding<'_> {
         }
         times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
         trace.times = times.into_iter().collect::<Ranges>().coarsened(LISTED_TIMES_MAX);
+        trace
     }
 
     fn is_oversized(&self, pieces: &[Piece]) -> bool {
@@ -149,7 +149,7 @@ impl Deciding<'_> {
         doubt: Option<&Ranges>,
         found: &mut Found,
     ) -> Result<()> {
-        self.extend(&mut trace, &pieces, doubt);
+        trace = self.extended(trace, &pieces, doubt);
         trace.is_deduplicated &= pieces.is_empty() && doubt.is_none();
         let is_oversized = trace.distinct_spans.is_some() || self.is_oversized(&pieces);
         let is_checked = trace.distinct_spans.is_some()
