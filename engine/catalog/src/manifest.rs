@@ -499,6 +499,19 @@ impl Manifest {
         self.segments.iter().any(|segment| segment.counts_downsampled())
     }
 
+    /// Returns the segments with exact counts of downsampled spans for whose arrivals `other` has none.
+    pub fn counts_missing_in(&self, other: Option<&Self>) -> Vec<&Arc<IndexSegment>> {
+        let others = other.map_or(&[][..], |other| &other.segments);
+        let has_peer = |segment: &IndexSegment| {
+            others.iter().any(|it| {
+                it.first_arrival_unix_nano <= segment.last_arrival_unix_nano
+                    && segment.first_arrival_unix_nano <= it.last_arrival_unix_nano
+                    && it.counts_downsampled()
+            })
+        };
+        self.segments.iter().filter(|it| it.counts_downsampled() && !has_peer(it)).collect()
+    }
+
     /// Returns the Unix seconds in which the [`DiscardedTables`] and the retained spans may not add up to the
     /// spans that were sent. Each downsampled block must be in such tables, and neither its segment nor
     /// theirs may have lost anything since.

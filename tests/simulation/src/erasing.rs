@@ -181,6 +181,10 @@ impl Simulation {
                 self.finish(request);
                 continue;
             }
+            if request.rewritten.is_some() {
+                // An expiring block looks unindexed until it is marked, so a mask hides its traces for a moment.
+                self.wait_until_quiet();
+            }
             let tenant = self.tenant_mut();
             assert!(!tenant.has_had_time(request.requested), "{request:?} never ends: {receipt:?}");
             if request.is_mask && !request.is_cancelled {

@@ -97,6 +97,8 @@ pub enum Script {
     UnreadableBlock,
     /// A user is deleted by query while a deletion or a reduced retention can still be undone.
     DeletionsDuringUndo,
+    /// A deletion begins before a restore brings back the counts of a downsampled day, and is then cancelled.
+    CancellationAfterRestore,
     /// The process starts with a clock that is past the retention of all blocks.
     StartWithWrongClock,
     /// Spans arrive at each moment of the last steps of their deletion, and after it and a mask have ended.
@@ -147,7 +149,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 55] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -179,6 +181,7 @@ impl Script {
         Self::ArchivedObjects,
         Self::UnreadableBlock,
         Self::DeletionsDuringUndo,
+        Self::CancellationAfterRestore,
         Self::StartWithWrongClock,
         Self::ResendsDuringAndAfterErasure,
         Self::MaskUndoneBesideWeights,
@@ -342,6 +345,22 @@ impl Script {
                 assert!(world.objects().contains_key(&path));
                 world.bucket.state().refused.clear();
                 world.take(Index);
+            }
+            Self::CancellationAfterRestore => {
+                take(
+                    world,
+                    &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index, PassRetention],
+                );
+                world.subject = world.any_trace(|_, trace| trace.has_error());
+                let wrong = Policy { retention: HOUR, errors: None, ..KEEPING_ERRORS };
+                let erasure = Erasure { is_mask: false, is_by_query: true, is_of_subject: true };
+                take(world, &[Mistake(wrong), hours(3), Erase(erasure)]);
+                // Without a replaced block, the request would be final as soon as the grace period ends.
+                world.send_late_to(&Vec::from_iter(world.subject), false);
+                world.take(Pass(Nanos(MINUTE)));
+                take(world, &[UndoMistake, Pass(Nanos(MINUTE)), Cancel]);
+                assert!(world.tenant().open.iter().all(|request| request.is_cancelled));
+                world.take(hours(3));
             }
             Self::DeletionsDuringUndo => {
                 take(

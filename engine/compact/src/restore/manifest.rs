@@ -2,32 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skein_catalog::{
-    BlockMeta,
-    manifest::{IndexSegment, Manifest},
-    ranges::Ranges,
-};
+use skein_catalog::{BlockMeta, manifest::IndexSegment, ranges::Ranges};
 use skein_spans::BlockId;
 
 use super::inventory::Index;
-
-/// Returns true if two segments have blocks that arrived at the same time.
-fn arrive_together(one: &IndexSegment, other: &IndexSegment) -> bool {
-    one.first_arrival_unix_nano <= other.last_arrival_unix_nano
-        && other.first_arrival_unix_nano <= one.last_arrival_unix_nano
-}
-
-/// Returns the segments with exact counts of downsampled spans that `other` has none for.
-pub(super) fn only_in<'a>(
-    manifest: &'a Manifest,
-    other: Option<&Manifest>,
-) -> Vec<&'a Arc<IndexSegment>> {
-    let others = other.map_or(&[][..], |other| &other.segments);
-    let has_peer = |segment: &IndexSegment| {
-        others.iter().any(|it| it.counts_downsampled() && arrive_together(it, segment))
-    };
-    manifest.segments.iter().filter(|it| it.counts_downsampled() && !has_peer(it)).collect()
-}
 
 impl Index {
     pub(super) fn segments(&self) -> &[Arc<IndexSegment>] {

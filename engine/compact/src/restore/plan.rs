@@ -12,7 +12,6 @@ use skein_spans::BlockId;
 use super::{
     Context, Report, Side, State,
     inventory::Index,
-    manifest::only_in,
     planner::{Changes, Draft, Planner},
     staging::Addition,
     survey::Survey,
@@ -144,7 +143,7 @@ fn may_roll_back(context: &Context, survey: &Survey) -> bool {
         own.segments
             .iter()
             .all(|it| !it.counts_downsampled() || it.last_arrival_unix_nano <= newest)
-            && only_in(own, survey.source.manifest.as_ref()).iter().all(is_saved)
+            && own.counts_missing_in(survey.source.manifest.as_ref()).iter().all(is_saved)
     })
 }
 
@@ -165,7 +164,7 @@ fn gained_segments(context: &Context, survey: &Survey, index: &Index) -> u64 {
         context.options.ignores_retention
             || !has_outlived(segment.first_arrival_unix_nano, longest, context.now())
     };
-    only_in(&manifest, own.as_ref()).into_iter().filter(stays).count() as u64
+    manifest.counts_missing_in(own.as_ref()).into_iter().filter(stays).count() as u64
 }
 
 /// Returns the number of segments that lose the exact counts of only a patch with weights. Such a patch

@@ -6,7 +6,7 @@ use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
     cancellation::{self, Decision, Undo, checkpoint_path},
     checkpoint::Checkpoint,
-    deletions::{self, Receipt, State},
+    deletions::{self, Action, Deletion, Receipt, State},
     meta::is_disk_full,
     records,
 };
@@ -45,10 +45,16 @@ pub(super) async fn follow_decision(
     if decision == Some(Decision::Commit) {
         return close_window(pass, erasure).await;
     }
-    let checkpoint = match &erasure.window {
+    let mut checkpoint = match &erasure.window {
         Window::Open(checkpoint) => Some(checkpoint.clone()),
         _ => checkpoint_of(pass, erasure, decision.is_some(), now).await?,
     };
+    if let Some(old) = checkpoint.as_ref().filter(|old| is_outdated(old, now, &erasure.deletion)) {
+        let renewed = Checkpoint { manifest: now.manifest.clone(), ..(**old).clone() };
+        erasure.window = Window::Unknown;
+        records::write(pass.store, &checkpoint_path(pass.id, id), &renewed).await?;
+        checkpoint = Some(Arc::new(renewed));
+    }
     match (checkpoint, decision) {
         (None, _) => {
             erasure.window = Window::Closed;
@@ -60,6 +66,16 @@ pub(super) async fn follow_decision(
         (Some(checkpoint), _) => erasure.window = Window::Open(checkpoint),
     }
     Ok(())
+}
+
+/// Returns true if a restore has brought back exact counts that a rollback to `old` would drop, and no
+/// request has changed the restored manifest. A rebuilt manifest does not show the work of a mask.
+fn is_outdated(old: &Checkpoint, now: &Checkpoint, request: &Deletion) -> bool {
+    let (old, Some(new)) = (old.manifest.as_deref(), now.manifest.as_deref()) else { return false };
+    (request.action == Action::Delete || request.receipt.replaced_blocks.is_empty())
+        && new.purges.iter().all(|purge| purge.changed_unix_nano == 0)
+        && !new.counts_missing_in(old).is_empty()
+        && old.is_none_or(|old| old.counts_missing_in(Some(new)).is_empty())
 }
 
 /// Returns the stored checkpoint of a request. Stores `now` if no job has changed anything yet.

@@ -115,9 +115,12 @@ impl Removals<'_> {
 
     async fn delete_segments(&mut self, pass: &Pass<'_>) -> Result<()> {
         let (wait, now) = (pass.deletion_wait(), pass.deletion_time());
-        let removed = self.catalog.manifests.removed_segments.iter();
-        let due: Vec<BlockId> =
-            removed.filter(|(_, since)| is_past(**since, wait, now)).map(|(id, _)| *id).collect();
+        let (view, removed) = (pass.view(), &mut self.catalog.manifests.removed_segments);
+        let named = || view.manifest.iter().flat_map(|manifest| &manifest.segments);
+        // A segment that a restore has brought back must not make a request final.
+        removed.retain(|id, since| !is_past(*since, wait, now) || named().all(|it| it.id != *id));
+        let due = removed.iter().filter(|(_, since)| is_past(**since, wait, now));
+        let due: Vec<BlockId> = due.map(|(id, _)| *id).collect();
         let due = self.deletions.release(pass, self.grace, due, Checkpoint::needs_segment).await?;
         if due.is_empty() {
             return Ok(());
