@@ -30,16 +30,6 @@ impl Checkpoint {
         Self { taken_unix_nano: now_unix_nano, manifest: view.manifest.clone(), obsolete }
     }
 
-    /// Returns this checkpoint with the manifest of `now`, if a restore has since brought back exact counts
-    /// that a rollback would drop again. Returns None once a deletion has changed that manifest.
-    pub fn after_restore(&self, now: &Self) -> Option<Self> {
-        let (old, new) = (self.manifest.as_deref()?, now.manifest.as_deref()?);
-        let is_better = new.purges.iter().all(|purge| purge.changed_unix_nano == 0)
-            && !new.counts_missing_in(Some(old)).is_empty()
-            && old.counts_missing_in(Some(new)).is_empty();
-        is_better.then(|| Self { manifest: now.manifest.clone(), ..self.clone() })
-    }
-
     /// Returns true if a rollback may need this block. Later blocks count too, because they have the
     /// spans that arrived after the checkpoint.
     pub fn needs_block(&self, block: BlockId) -> bool {
