@@ -7,7 +7,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use object_store::ObjectStore;
 use prometheus::Registry;
 use skein_base::{
-    error::{Error, ErrorKind, Result},
+    error::{ErrorKind, Result},
     tenant::TenantId,
 };
 use skein_catalog::{
@@ -101,22 +101,21 @@ fn traces_of<'a>(requests: impl IntoIterator<Item = &'a Deletion>) -> Vec<u128> 
     traces
 }
 
+async fn found_by<T>(reads: Vec<BoxFuture<'_, Result<Option<T>>>>) -> Result<Vec<T>> {
+    let found: Vec<_> = stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
+}
+
 /// Omits the blocks that are partly deleted, because nothing restores them. Their metas can stay for a
 /// whole grace period.
 async fn with_data(
     store: &dyn ObjectStore,
     blocks: Vec<&Arc<BlockMeta>>,
 ) -> Result<Vec<Arc<BlockMeta>>> {
-    let mut reads = Vec::new();
-    for block in blocks {
-        let read = async move {
-            let has_data = exists(store, &block.object_path(DATA_NAME)).await?;
-            Ok::<_, Error>(has_data.then(|| block.clone()))
-        };
-        reads.push(read.boxed());
-    }
-    let found: Vec<_> = stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    let read = |block: Arc<BlockMeta>| async move {
+        Ok(exists(store, &block.object_path(DATA_NAME)).await?.then_some(block))
+    };
+    found_by(blocks.into_iter().map(|block| read(block.clone()).boxed()).collect()).await
 }
 
 /// Returns the requests that are not final, with their current receipts.
@@ -125,20 +124,15 @@ async fn cancellable(
     tenant: &TenantId,
     open: &[Arc<Deletion>],
 ) -> Result<Vec<Deletion>> {
-    let mut reads = Vec::new();
-    for known in open {
-        let read = async move {
-            if read_decision(store, tenant, known.id).await? == Some(Decision::Commit) {
-                return Ok(None);
-            }
-            // A rollback that has just ended may have come too late for the caller's search.
-            let stored = read_open(store, tenant, known.id).await?;
-            Ok::<_, Error>(Some(stored.unwrap_or_else(|| Deletion::clone(known))))
-        };
-        reads.push(read.boxed());
-    }
-    let found: Vec<_> = stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    let read = |known: Arc<Deletion>| async move {
+        if read_decision(store, tenant, known.id).await? == Some(Decision::Commit) {
+            return Ok(None);
+        }
+        // A rollback that has just ended may have come too late for the caller's search.
+        let stored = read_open(store, tenant, known.id).await?;
+        Ok(Some(stored.unwrap_or_else(|| Deletion::clone(&known))))
+    };
+    found_by(open.iter().map(|known| read(known.clone()).boxed()).collect()).await
 }
 
 /// Returns the blocks, live or not, that have traces of `deletions`.
@@ -149,26 +143,18 @@ async fn holders(
     view: &TenantBlocks,
     deletions: &[&Deletion],
 ) -> Result<Vec<Arc<BlockMeta>>> {
-    let (traces, mut reads) = (&traces_of(deletions.to_vec()), Vec::new());
-    for block in view.blocklist.known() {
-        let seconds = block.seconds();
-        if !block.parts.is_empty() || !deletions.iter().any(|it| it.times.overlaps(&seconds)) {
-            continue;
+    let traces = &traces_of(deletions.to_vec());
+    let read = |block: Arc<BlockMeta>| async move {
+        match read_trace_ids(store.clone(), block.clone()).await {
+            // The scheduler is deleting it, so no rollback needs it.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            ids => Ok(ids?.iter().any(|id| traces.binary_search(id).is_ok()).then_some(block)),
         }
-        let read = async move {
-            let ids = match read_trace_ids(store.clone(), block.clone()).await {
-                // The scheduler is deleting it, so no rollback needs it.
-                Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-                ids => ids?,
-            };
-            Ok::<_, Error>(
-                ids.iter().any(|id| traces.binary_search(id).is_ok()).then(|| block.clone()),
-            )
-        };
-        reads.push(read.boxed());
-    }
-    let found: Vec<_> = stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
-    let mut blocks: Vec<Arc<BlockMeta>> = found.into_iter().flatten().collect();
+    };
+    let is_near = |meta: &BlockMeta| deletions.iter().any(|it| it.times.overlaps(&meta.seconds()));
+    let near = view.blocklist.known().filter(|block| block.parts.is_empty() && is_near(block));
+    let reads = near.map(|block| read(block.clone()).boxed()).collect();
+    let mut blocks = found_by(reads).await?;
     if let Some(manifest) = &view.manifest {
         let hashes: Vec<u64> = traces.iter().map(|&id| trace_hash(id)).collect();
         let segments = catalog.segments(store);

@@ -306,18 +306,10 @@ mod tests {
         settings: &CompactionSettings,
         now: u64,
     ) -> Option<(u64, usize, usize)> {
-        let (manifest, none) = (
-            &Manifest { segments: vec![Arc::new(segment)], ..Manifest::empty() },
-            &Ranges::default(),
-        );
-        let aging = Aging {
-            manifest,
-            settings,
-            now_unix_nano: now,
-            ending: none,
-            released: none,
-            stale: none,
-        };
+        let manifest = &Manifest { segments: vec![Arc::new(segment)], ..Manifest::empty() };
+        let (none, now_unix_nano) = (&Ranges::default(), now);
+        let aging =
+            Aging { manifest, settings, now_unix_nano, ending: none, released: none, stale: none };
         aging.downsamplings().first().map(|it| (it.stage_nanos, it.rules.len(), it.blocks))
     }
 
