@@ -117,6 +117,10 @@ pub enum Script {
     ResendsToMaskedOversizedTrace,
     /// A corrupt segment hides rows whose copies have moved on to a later segment.
     CorruptSegmentBetweenCopies,
+    /// Of a segment with downsampled blocks and no replica, only the list of blocks can be read.
+    CorruptSegmentWithSoundList,
+    /// Replicated segments are due for a merge while no replica can be written.
+    MergeWithFailingReplicas,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -149,7 +153,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 57] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -191,6 +195,8 @@ impl Script {
         Self::DeletionUndoneBesideLateSpans,
         Self::ResendsToMaskedOversizedTrace,
         Self::CorruptSegmentBetweenCopies,
+        Self::CorruptSegmentWithSoundList,
+        Self::MergeWithFailingReplicas,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -541,6 +547,8 @@ impl Script {
             Self::DeletionUndoneBesideLateSpans => undo_deletion_beside_late_spans(world),
             Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
             Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
+            Self::CorruptSegmentWithSoundList => corrupt_segment_with_sound_list(world),
+            Self::MergeWithFailingReplicas => merge_with_failing_replicas(world),
             Self::FailingReplicas => fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => cancel_after_replaced_patch(world, false),
             Self::ReplacedPatchBeforeCancelledMask => cancel_after_replaced_patch(world, true),
@@ -797,12 +805,14 @@ fn resend_to_masked_oversized_trace(world: &mut Simulation) {
     assert!(world.manifest().unwrap().split.iter().any(|it| it.distinct_spans.is_some()));
 }
 
-/// Overwrites a segment, and lets a process without a compactor find that out. Returns the new tag.
-fn corrupt_unrepaired(world: &mut Simulation, segment: BlockId) -> u64 {
+/// Overwrites the first `bytes` of a segment, and lets a process without a compactor find that out.
+/// Returns the new tag.
+fn corrupt_unrepaired(world: &mut Simulation, segment: BlockId, bytes: usize) -> u64 {
     let path = segment_path(&world.tenant().id, segment);
     world.kill(0);
-    let zeros = vec![0; world.objects()[path.as_ref()].bytes.len()];
-    let tag = world.bucket.set(path.as_ref(), zeros.into());
+    let mut content = world.objects()[path.as_ref()].bytes.to_vec();
+    content.iter_mut().take(bytes).for_each(|byte| *byte = 0);
+    let tag = world.bucket.set(path.as_ref(), content.into());
     world.bucket.state().objects.retain(|path, _| !path.starts_with("@catalog/replicas/"));
     world.settings.has_compactor = false;
     world.restart(0);
@@ -828,9 +838,40 @@ fn corrupt_segment_between_copies(world: &mut Simulation) {
     world.take(Index);
     let segments = world.manifest().unwrap().segments;
     let between = segments.iter().find(|it| it.hidden.is_some() && it.totals.blocks == 0);
-    corrupt_unrepaired(world, between.unwrap().id);
+    corrupt_unrepaired(world, between.unwrap().id, usize::MAX);
     let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], world.subject);
     world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+fn corrupt_segment_with_sound_list(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention, Index]);
+    let segments = world.manifest().unwrap().segments;
+    let segment = segments.iter().find(|it| it.stage_nanos > 0 && it.totals.blocks > 0).unwrap();
+    corrupt_unrepaired(world, segment.id, segment.blocks.offset as usize);
+    world.tenants[world.focus].spans_mut().for_each(|span| span.is_estimated = true);
+    let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], None);
+    world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+fn merge_with_failing_replicas(world: &mut Simulation) {
+    use Step::*;
+    (0..3).for_each(|_| world.send(Traffic::Errors));
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    // Two of these patches share an arrival window.
+    for trace in errors.chunks(1).take(3) {
+        world.pass(61 * MINUTE);
+        world.send_late_to(trace, false);
+        world.take(Index);
+    }
+    let before = world.manifest().unwrap().segments;
+    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @catalog/replicas/"));
+    (0..8).for_each(|_| world.pass(HOUR));
+    assert_eq!(world.manifest().unwrap().segments, before);
+    world.bucket.state().failing_requests = None;
+    take(world, &[Pass(Nanos(6 * HOUR)), Index]);
+    assert!(world.manifest().unwrap().segments.len() < before.len());
 }
 
 fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
@@ -941,7 +982,7 @@ fn archive_corrupt_segment(world: &mut Simulation) {
     use Step::*;
     take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
     let tenant = world.tenant().id.clone();
-    let tag = corrupt_unrepaired(world, world.manifest().unwrap().segments[0].id);
+    let tag = corrupt_unrepaired(world, world.manifest().unwrap().segments[0].id, usize::MAX);
     let all = world.search_all(None).unwrap();
     assert_eq!(all.len(), world.tenant().traces.len());
     world.bucket.state().refused.insert(tag, Refusal::Archived);

@@ -12,21 +12,27 @@ use crate::{
     BlockMeta, Blocklist,
     manifest::{IndexSegment, Manifest},
     meta::has_meta,
+    ranges::Ranges,
     segment::IndexedBlock,
 };
 
 impl Refresh<'_> {
     /// Returns the segments whose rollups count the spans of a live block that is not `indexed`. That
-    /// is a downsampled block that its segment has lost, or an original that was brought back.
+    /// is a downsampled block that its segment has lost, or an original that was brought back. The
+    /// blocks of the segments `unusable` do not count as indexed, even if their list can be read.
     /// Errors: those of the store.
     pub(super) async fn counting_twice(
         &self,
         manifest: &Manifest,
         indexed: &[Arc<IndexedBlock>],
+        unusable: &[BlockId],
         list: &Blocklist,
     ) -> Result<Vec<BlockId>> {
         let (poller, tenant) = (self.poller, self.tenant);
-        let indexed: HashSet<BlockId> = indexed.iter().map(|block| block.meta.id).collect();
+        let left_out = manifest.segments.iter().filter(|it| unusable.contains(&it.id));
+        let left_out: Ranges = left_out.flat_map(|it| it.serials.ranges().to_vec()).collect();
+        let indexed = indexed.iter().filter(|block| !left_out.contains(block.serial));
+        let indexed: HashSet<BlockId> = indexed.map(|block| block.meta.id).collect();
         let is_unindexed = |meta: &&Arc<BlockMeta>| {
             meta.tempo.is_none() && meta.total_spans > 0 && !indexed.contains(&meta.id)
         };

@@ -172,7 +172,8 @@ impl Refresh<'_> {
         compared.gone.dedup_by_key(|block| block.serial);
         let counting_twice = match manifest.as_ref().filter(|_| plain.is_none()) {
             Some((manifest, _)) => {
-                self.counting_twice(manifest, &compared.blocks, &view.blocklist).await?
+                let Compared { blocks, unusable, .. } = &compared;
+                self.counting_twice(manifest, blocks, unusable, &view.blocklist).await?
             }
             None => Vec::new(),
         };

@@ -166,7 +166,7 @@ impl TenantCatalog {
                 self.manifests.suspect(ids);
             } else if path.prefix_matches(&replicas_path(pass.id)) {
                 // The reconciliation notices that it is missing, and it is written again.
-                self.replicas.delete_segments(pass, &ids).await?;
+                self.replicas.delete(pass, &ids).await?;
             } else {
                 self.metas.suspects.extend(ids);
             }

@@ -1,9 +1,7 @@
 //! Deals with the end of a job: applies its outcome to the manifest.
 
 use skein_base::error::Result;
-use skein_catalog::{
-    Attempt, manifest::Manifest, meta::is_disk_full, records, segment::segment_path,
-};
+use skein_catalog::{Attempt, manifest::Manifest, meta::is_disk_full, segment::segment_path};
 use skein_spans::BlockId;
 
 use super::{
@@ -13,6 +11,7 @@ use super::{
     manifests::Manifests,
     offer::Attempts,
     pass::Pass,
+    replicas::Replicas,
 };
 use crate::{
     Progress, comma_separated,
@@ -32,6 +31,7 @@ enum Ending {
 /// The parts of a tenant that the end of a job changes.
 pub(super) struct Outcomes<'a> {
     pub(super) manifests: &'a mut Manifests,
+    pub(super) replicas: &'a mut Replicas,
     pub(super) attempts: &'a mut Attempts,
     pub(super) deletions: &'a mut Deletions,
     pub(super) expiry: &'a mut Expiry,
@@ -102,8 +102,16 @@ impl Outcomes<'_> {
             self.attempts.backoff.add(*block, now);
         }
         if !self.is_still_due(pass, job, &outcome).await? {
-            discard_job(pass, job, &outcome).await;
+            self.discard(pass, job, &outcome).await;
             return Ok(Ending::Refused);
+        }
+        if let Work::SegmentMerge { segments, deletions } = &job.work
+            && deletions.is_empty()
+            && segments.iter().any(|&input| self.replicas.has_segment(input))
+            && let Err(error) = self.replicas.add(pass, job.id).await
+        {
+            self.discard(pass, job, &outcome).await;
+            return Ok(Ending::Failed(error.to_string()));
         }
         let (mut indexed, mut retired, mut was_written) = (0, Vec::new(), false);
         let (clock, has_skipped_patches) = (&pass.parts.clock, self.manifests.has_skipped_patches);
@@ -124,7 +132,7 @@ impl Outcomes<'_> {
             Ok(true) => self.manifests.is_fresh = true,
             Ok(false) if was_written => self.manifests.doubt(),
             Ok(false) => {
-                discard_job(pass, job, &outcome).await;
+                self.discard(pass, job, &outcome).await;
                 return Ok(blocking.map_or(Ending::Refused, |segment| {
                     let path = segment_path(pass.id, segment);
                     Ending::Failed(format!("the scheduler cannot read {path}; run skein verify"))
@@ -133,7 +141,7 @@ impl Outcomes<'_> {
             Err(error) => {
                 // After other failures, the manifest may still arrive.
                 if is_disk_full(&error) {
-                    discard_job(pass, job, &outcome).await;
+                    self.discard(pass, job, &outcome).await;
                 }
                 return Err(error);
             }
@@ -201,6 +209,16 @@ impl Outcomes<'_> {
         let version = self.expiry.kept.read(pass).await?.version;
         Ok(outcome.kept_version().is_none_or(|read| read == version))
     }
+
+    /// Deletes the objects of a job that no manifest names. If this fails, a reconciliation finds them.
+    async fn discard(&mut self, pass: &Pass<'_>, job: &Job, outcome: &Outcome) {
+        for patch in outcome.patches() {
+            discard(pass.store, pass.id, patch).await;
+        }
+        if let Err(error) = self.replicas.delete_both(pass, &[job.id]).await {
+            tracing::warn!(tenant = %pass.id, %error, "failed to delete an unused index segment");
+        }
+    }
 }
 
 /// Returns a segment with unpublished patches, if `after` drops one of its blocks or one in which it
@@ -209,14 +227,4 @@ fn blocking_segment(before: &Manifest, after: &Manifest) -> Option<BlockId> {
     let dropped = before.stored_serials().without(&after.stored_serials());
     let mut unpublished = before.segments.iter().filter(|it| it.serials.meets(&before.unpublished));
     unpublished.find(|it| dropped.meets(&it.serials) || dropped.meets(&it.hides)).map(|it| it.id)
-}
-
-/// Deletes the objects of a job that no manifest names. If this fails, a reconciliation finds them.
-async fn discard_job(pass: &Pass<'_>, job: &Job, outcome: &Outcome) {
-    for patch in outcome.patches() {
-        discard(pass.store, pass.id, patch).await;
-    }
-    if let Err(error) = records::delete(pass.store, &segment_path(pass.id, job.id)).await {
-        tracing::warn!(tenant = %pass.id, %error, "failed to delete an unused index segment");
-    }
 }

@@ -10,8 +10,6 @@ use skein_catalog::{
     manifest::{Manifest, RecentBlock},
     markers::{Markers, delete_marker},
     meta::{COMPACTED_META_NAME, META_NAME, exists, object_path},
-    records,
-    segment::segment_path,
 };
 use skein_spans::BlockId;
 
@@ -130,10 +128,7 @@ impl Removals<'_> {
         let segments = stored.map(|(manifest, _)| manifest.segments).unwrap_or_default();
         let unnamed = due.iter().filter(|id| !segments.iter().any(|segment| segment.id == **id));
         let unnamed: Vec<BlockId> = unnamed.copied().collect();
-        self.catalog.replicas.delete_segments(pass, &unnamed).await?;
-        let paths: Vec<_> = unnamed.iter().map(|&id| segment_path(pass.id, id)).collect();
-        pass.send_all(paths.iter().map(|path| records::delete(pass.store, path).boxed()).collect())
-            .await?;
+        self.catalog.replicas.delete_both(pass, &unnamed).await?;
         self.catalog.manifests.removed_segments.retain(|id, _| !due.contains(id));
         Ok(())
     }

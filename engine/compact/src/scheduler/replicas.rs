@@ -1,11 +1,12 @@
 //! Writes and deletes the [replicas](skein_catalog::replicas) of a tenant.
 //!
-//! A segment is verified and copied before it is downsampled, so corruption is found while the
-//! blocks can still be indexed again. The manifest is copied before its patches get their metas, so a
+//! A segment is verified and copied before it is downsampled or replaces the inputs of a merge, so corruption
+//! is found while it can still be rebuilt. The manifest is copied before its patches get their metas, so a
 //! replica that is one write behind describes a job that has not taken effect yet.
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use object_store::ObjectStoreExt;
 use skein_base::error::{Error, ErrorKind, Result};
 use skein_catalog::{
@@ -109,8 +110,7 @@ impl Replicas {
             } else if self.has_segment(id) {
                 continue;
             } else if is_sound(pass, &segment).await? {
-                let (from, to) = (segment_path(pass.id, id), segment_replica_path(pass.id, id));
-                SegmentWriter::copy(&pass.parts.store, &from, to).await?;
+                copy(pass, id).await?;
                 self.stored.segments.insert(id);
             } else {
                 manifests.suspect(vec![id]);
@@ -129,6 +129,13 @@ impl Replicas {
         Ok(is_complete)
     }
 
+    /// Verifies the new segment `id`, and writes its replica. After an error, [delete](Self::delete_both) both.
+    pub(super) async fn add(&mut self, pass: &Pass<'_>, id: BlockId) -> Result<()> {
+        SegmentWriter::verify(pass.store, &segment_path(pass.id, id)).await?;
+        self.stored.segments.insert(id);
+        copy(pass, id).await
+    }
+
     pub(super) async fn delete_manifest(&mut self, pass: &Pass<'_>) -> Result<()> {
         if self.stored.has_manifest {
             records::delete(pass.store, &manifest_replica_path(pass.id)).await?;
@@ -137,13 +144,9 @@ impl Replicas {
         Ok(())
     }
 
-    /// Deletes the replicas of these segments, as far as they have any.
-    pub(super) async fn delete_segments(
-        &mut self,
-        pass: &Pass<'_>,
-        segments: &[BlockId],
-    ) -> Result<()> {
-        for id in segments {
+    /// Deletes the replicas of the segments `ids`, as far as they have any.
+    pub(super) async fn delete(&mut self, pass: &Pass<'_>, ids: &[BlockId]) -> Result<()> {
+        for id in ids {
             if self.stored.segments.contains(id) {
                 records::delete(pass.store, &segment_replica_path(pass.id, *id)).await?;
                 self.stored.segments.remove(id);
@@ -151,6 +154,19 @@ impl Replicas {
         }
         Ok(())
     }
+
+    /// Deletes the segments `ids`, after their replicas.
+    pub(super) async fn delete_both(&mut self, pass: &Pass<'_>, ids: &[BlockId]) -> Result<()> {
+        self.delete(pass, ids).await?;
+        let paths: Vec<_> = ids.iter().map(|&id| segment_path(pass.id, id)).collect();
+        let requests = paths.iter().map(|path| records::delete(pass.store, path).boxed());
+        pass.send_all(requests.collect()).await
+    }
+}
+
+async fn copy(pass: &Pass<'_>, id: BlockId) -> Result<()> {
+    let (from, to) = (segment_path(pass.id, id), segment_replica_path(pass.id, id));
+    SegmentWriter::copy(&pass.parts.store, &from, to).await
 }
 
 /// Reads all sections that `segment` names, and returns false if one is corrupt or missing.

@@ -127,8 +127,8 @@ impl Tenant {
                 self.barrier.close();
             }
             let Self { catalog, attempts, deletions, expiry, .. } = &mut *self;
-            let manifests = &mut catalog.manifests;
-            let mut outcomes = Outcomes { manifests, attempts, deletions, expiry };
+            let TenantCatalog { manifests, replicas, .. } = catalog;
+            let mut outcomes = Outcomes { manifests, replicas, attempts, deletions, expiry };
             indexing = indexing.and(outcomes.finish(pass, job).await);
         }
         let looked = self.catalog.look_unless_restoring(pass, markers).await;
