@@ -847,7 +847,7 @@ test("why requests fail: the errors beside the others", async () => {
   await open(`/ui/search?q=${query}`);
   await page.getByRole("button", { name: "Select errors" }).click();
   await page.waitForURL(/sel=.*error/);
-  await page.getByRole("region", { name: "Failure attributes" }).getByText("i/o timeout").first().waitFor();
+  await page.getByRole("region", { name: "Symptoms" }).getByText("i/o timeout").first().waitFor();
   await page.locator("tbody").getByText("i/o timeout").first().waitFor();
 });
 

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 
-const PROGRAM = new URL("../../target/release/skein", import.meta.url).pathname;
+const PROGRAM = resolve(process.env.SKEIN ?? new URL("../../target/release/skein", import.meta.url).pathname);
 
 function settings(folder) {
   const endpoint = "127.0.0.1:0";
@@ -28,17 +28,30 @@ function settings(folder) {
  * settings, the server is always a new one.
  */
 export async function startServer(more) {
-  const { SKEIN_URL: url, SKEIN_OTLP: receiver, SKEIN: program = PROGRAM } = process.env;
+  const { SKEIN_URL: url, SKEIN_OTLP: receiver } = process.env;
   if (url && receiver && !more) return { url, receiver, stop: async () => {} };
   const folder = await mkdtemp(join(tmpdir(), "skein-ui-"));
   const file = join(folder, "skein.yaml");
   await writeFile(file, JSON.stringify({ ...settings(folder), ...more }));
-  const server = spawn(resolve(program), [`-config.file=${file}`], {
-    cwd: folder,
-    stdio: ["ignore", "pipe", "ignore"],
-  });
+  const { lines, stop } = await start(folder, [`-config.file=${file}`], "skein: ready");
+  const address = (name) =>
+    `http://${new RegExp(`^skein: ${name} listening on (\\S+)`, "m").exec(lines.join("\n"))[1]}`;
+  return { url: address("http"), receiver: address("otlp http"), stop };
+}
+
+/** The address of a new demo, and what ends it. */
+export async function startDemo() {
+  const folder = await mkdtemp(join(tmpdir(), "skein-ui-"));
+  const ports = ["http", "grpc", "otlp-grpc", "otlp-http"].map((name) => `--${name}-port=0`);
+  const { lines, stop } = await start(folder, ["demo", ...ports], "Web UI: ");
+  return { url: lines.at(-1).split(" ").at(-1), stop };
+}
+
+/** Runs the program in `folder`, and returns its output up to the line that begins with `ready`. */
+async function start(folder, args, ready) {
+  const server = spawn(PROGRAM, args, { cwd: folder, stdio: ["ignore", "pipe", "ignore"] });
   server.on("error", () => {
-    console.error(`${program} cannot be started: run cargo build --release, or set SKEIN to another program`);
+    console.error(`${PROGRAM} cannot be started: run cargo build --release, or set SKEIN to another program`);
     process.exit(1);
   });
   const ended = new Promise((end) => server.on("exit", end));
@@ -47,18 +60,17 @@ export async function startServer(more) {
     await ended;
     await rm(folder, { recursive: true });
   };
-  const listeners = new Map();
-  const isReady = await new Promise((tell) => {
-    server.on("exit", () => tell(false));
+  const lines = await new Promise((tell) => {
+    const seen = [];
+    server.on("exit", () => tell(undefined));
     createInterface({ input: server.stdout }).on("line", (line) => {
-      const [, name, address] = /^skein: (.+) listening on (\S+)/.exec(line) ?? [];
-      if (name) listeners.set(name, `http://${address}`);
-      if (line === "skein: ready") tell(true);
+      seen.push(line);
+      if (line.startsWith(ready)) tell([...seen]);
     });
   });
-  if (!isReady) {
+  if (!lines) {
     await stop();
-    throw new Error(`${program} ended before it was ready`);
+    throw new Error(`${PROGRAM} ended before it was ready`);
   }
-  return { url: listeners.get("http"), receiver: listeners.get("otlp http"), stop };
+  return { lines, stop };
 }

@@ -81,9 +81,7 @@ export function Comparison({ query, range, box, run, found }: ComparisonProps) {
       {answer && Math.min(answer.selected, answer.others) > 0 && (
         <>
           <Group title="Common attributes" differences={group("common")} follow={follow} />
-          {group("failure").length > 0 && (
-            <Group title="Failure attributes" differences={group("failure")} follow={follow} />
-          )}
+          {group("failure").length > 0 && <Group title="Symptoms" differences={group("failure")} follow={follow} />}
           {answer.omitted > 0 && <p class="measure quiet">{count(answer.omitted)} smaller differences omitted.</p>}
         </>
       )}

@@ -67,7 +67,7 @@ export function Pairs({
       const found = incidentAt(server, incidents, dependency);
       return (
         found && (
-          <a class={`above long-name ${toneOf(found)}`} href={print(whyOf(place, found))} title={found.summary}>
+          <a class={`above long-name wraps ${toneOf(found)}`} href={print(whyOf(place, found))} title={found.summary}>
             {figuresText(found)}
             {found.end !== null && " (ended)"}
           </a>
