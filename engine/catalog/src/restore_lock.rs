@@ -7,8 +7,10 @@
 //! | 3. [`commit`]: swap in the new manifest, whose lock names the journal | the next restore, or the scheduler after the lock has expired, continues |
 //! | 4. [`complete`]: write the metas of the new blocks, mark the replaced ones, and delete the journal | the same |
 //! | 5. remove the lock, with a new epoch | readers list the tenant's directory |
+//!
+//! From step 3 on, readers apply the journal to their listing, so they never see a block beside its replacement.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, UpdateVersion, path::Path};
@@ -22,7 +24,7 @@ use skein_spans::BlockId;
 use skein_store::swap;
 
 use super::{
-    BlockMeta,
+    BlockMeta, Blocklist, Change,
     conditional::{TRIES_MAX, changes_too_often, write_if_unchanged},
     deletions::list_open_of,
     manifest::{Manifest, catalog_path, manifest_path},
@@ -65,6 +67,31 @@ pub struct Journal {
     pub added: Vec<Arc<BlockMeta>>,
     /// The blocks that are marked afterwards.
     pub replaced: Vec<Arc<BlockMeta>>,
+}
+
+impl Journal {
+    /// Reads the journal that belongs to `manifest`. Returns None, without a request, unless a restore has
+    /// committed that manifest and still holds the lock. Errors: those of the store.
+    pub(crate) async fn of(
+        store: &dyn ObjectStore,
+        tenant: &TenantId,
+        manifest: Option<&Manifest>,
+    ) -> Result<Option<Self>> {
+        let lock = manifest.and_then(|it| it.restore).filter(|lock| lock.is_committed);
+        let Some(lock) = lock else { return Ok(None) };
+        match records::read::<Self>(store, &journal_path(tenant)).await {
+            Err(error) if error.is_damage() => Ok(None),
+            read => Ok(read?.filter(|journal| journal.lock == lock.id)),
+        }
+    }
+
+    /// Returns `list` as it will be when the restore is [complete].
+    pub(crate) fn applied_to(self, list: &Blocklist) -> Blocklist {
+        let known: HashSet<BlockId> = list.known().map(|block| block.id).collect();
+        let added = self.added.into_iter().filter(|block| !known.contains(&block.id));
+        list.with(&Change::AddedTogether(added.collect()))
+            .with(&Change::Indexed { indexed: Vec::new(), retired: self.replaced })
+    }
 }
 
 fn journal_path(tenant: &TenantId) -> Path {

@@ -121,6 +121,8 @@ pub enum Script {
     CorruptSegmentWithSoundList,
     /// Replicated segments are due for a merge while no replica can be written.
     MergeWithFailingReplicas,
+    /// The rollback of a cancelled mask has committed, but cannot write its metas or its marks.
+    UnfinishedRollbackOfMask,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -153,7 +155,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -197,6 +199,7 @@ impl Script {
         Self::CorruptSegmentBetweenCopies,
         Self::CorruptSegmentWithSoundList,
         Self::MergeWithFailingReplicas,
+        Self::UnfinishedRollbackOfMask,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -549,6 +552,7 @@ impl Script {
             Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
             Self::CorruptSegmentWithSoundList => corrupt_segment_with_sound_list(world),
             Self::MergeWithFailingReplicas => merge_with_failing_replicas(world),
+            Self::UnfinishedRollbackOfMask => interrupt_rollback_of_mask(world),
             Self::FailingReplicas => fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => cancel_after_replaced_patch(world, false),
             Self::ReplacedPatchBeforeCancelledMask => cancel_after_replaced_patch(world, true),
@@ -872,6 +876,26 @@ fn merge_with_failing_replicas(world: &mut Simulation) {
     world.bucket.state().failing_requests = None;
     take(world, &[Pass(Nanos(6 * HOUR)), Index]);
     assert!(world.manifest().unwrap().segments.len() < before.len());
+}
+
+fn interrupt_rollback_of_mask(world: &mut Simulation) {
+    use Step::*;
+    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
+    let failures: [fn(&str) -> bool; 2] = [
+        |it| it.starts_with("PUT ") && it.contains("/meta.json"),
+        |it| it.starts_with("PUT ") && it.contains("/meta.compacted.json"),
+    ];
+    for (failing, is_indexed) in failures.into_iter().zip([false, true]) {
+        send_new_user(world);
+        world.take(if is_indexed { Index } else { Flush });
+        take(world, &[mask, Pass(Nanos(15 * MINUTE))]);
+        world.bucket.state().failing_requests = Some(failing);
+        take(world, &[Cancel, Restart { has_compactor: true }]);
+        assert!(world.manifest().unwrap().restore.is_some_and(|lock| lock.is_committed));
+        world.bucket.state().failing_requests = None;
+        take(world, &[Pass(Nanos(HOUR)), Index]);
+        assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
+    }
 }
 
 fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {

@@ -26,6 +26,7 @@ use crate::{
     manifest::{IndexSegment, Manifest, manifest_path},
     markers::Markers,
     meta::{COMPACTED_META_NAME, DATA_NAME, META_NAME, exists},
+    restore_lock::Journal,
     segment::{IndexedBlock, segment_path},
 };
 
@@ -141,6 +142,9 @@ impl Refresh<'_> {
         let gone: HashSet<BlockId> = compared.gone.iter().map(|block| block.meta.id).collect();
         let mut view =
             self.view_of(&folders, &tempo_index, &compared.blocks, &gone, &is_skipped).await?;
+        if let Some(journal) = Journal::of(&*self.poller.store, self.tenant, stored).await? {
+            view.blocklist = journal.applied_to(&view.blocklist);
+        }
         let replaced = replaced_ids(&view.blocklist);
         let mut unindexed = view.blocklist.live().to_vec();
         unindexed.retain(|it| !claimed.contains(&it.id));
