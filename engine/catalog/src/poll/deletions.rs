@@ -157,7 +157,10 @@ impl Poller {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
+    use skein_testkit::faults::FaultyStore;
 
     use super::*;
     use crate::{
@@ -197,6 +200,26 @@ mod tests {
             poller.refresh(&tenant).await.unwrap();
             assert!(poller.catalog.snapshot(&tenant).deletions.is_empty());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_first_refresh_leaves_no_view_that_hides_a_rewritten_mask() {
+        let (store, tenant) = (Arc::new(FaultyStore::new(Arc::new(InMemory::new()))), tenant());
+        let mut deletion = mask(1, &[7]);
+        deletion.receipt.state = State::Rewritten;
+        create(&*store, &tenant, &deletion).await.unwrap();
+        let (path, reads) = (open_path(&tenant, id(1)), AtomicUsize::new(0));
+        store.refuse(move |_, asked| {
+            let is_second = asked == path.as_ref() && reads.fetch_add(1, Ordering::Relaxed) == 1;
+            is_second.then(|| object_store::Error::Generic { store: "test", source: "down".into() })
+        });
+        let poller = poller(store);
+        poller.refresh(&tenant).await.unwrap_err();
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        poller.refresh_if_old(&tenant).await.unwrap();
+        let view = poller.catalog.snapshot(&tenant);
+        assert_eq!(view.deletions.len(), 1);
+        assert!(HiddenTraces::of(&tenant, &view).unwrap().is_empty());
     }
 
     #[tokio::test]

@@ -113,8 +113,9 @@ impl Poller {
     }
 
     /// Returns None if the view could not be stored. Of the deletions that have stopped hiding, the
-    /// view lets go only of the `ended` ones, and the result names the others. Errors: those of the
-    /// store, and `NotFound` if a block disappeared after the listing.
+    /// view lets go only of the `ended` ones, and the result names the others. The first attempt that
+    /// finds any stores nothing. Errors: those of the store, and `NotFound` if a block disappeared after
+    /// the listing.
     async fn attempt(
         &self,
         tenant: &TenantId,
@@ -197,6 +198,10 @@ impl Poller {
             Ok::<_, Error>((view, Reconciliation { has_old_index, ..reconciliation }))
         };
         let ((mut view, reconciliation), deletions) = try_join(blocks, deletions).await?;
+        if ended.is_empty() && !deletions.ending.is_empty() {
+            // If this view were stored and the next reading failed, queries would lack masked traces.
+            return Ok(Some((reconciliation, deletions.ending)));
+        }
         (view.deletions, view.corrupt_deletions) = (deletions.open, deletions.corrupt);
         view.corrupt_metas = refresh.corrupt_metas().await?;
         // No query needs an obsolete block.
