@@ -63,7 +63,6 @@ use std::{sync::Arc, time::Duration};
 use axum::http::{HeaderMap, Request, request::Parts};
 use bytes::Bytes;
 use skein_base::{
-    clock::Stopwatch,
     error::{Error, Result},
     tenant::TenantId,
 };
@@ -142,7 +141,8 @@ impl Receiver {
         head: &Parts,
         request: Bytes,
     ) -> Result<Rejected, Refusal> {
-        let (headers, bytes, began) = (&head.headers, request.len(), Stopwatch::start());
+        let (headers, client) = (&head.headers, head.extensions.get::<Client>());
+        let in_flight = client.and_then(|it| self.saturation.begin(it.address.ip(), request.len()));
         let spans = count::spans(&request)?;
         if spans == 0 {
             return Ok(Rejected::default());
@@ -151,8 +151,8 @@ impl Receiver {
         let (payload, metrics) = (Payload::Otlp(request), span_metrics(headers));
         match self.distributor.push(source, &tenant, payload, spans, metrics).await {
             Ok(summary) => {
-                if let Some(client) = head.extensions.get::<Client>() {
-                    self.saturation.note(client.address.ip(), bytes, began.elapsed());
+                if let Some(in_flight) = in_flight {
+                    in_flight.acknowledge();
                 }
                 Ok(summary.rejected)
             }
