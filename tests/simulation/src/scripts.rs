@@ -1,30 +1,23 @@
 //! Fixed steps into situations that random ones rarely reach. A change to the product gives a seed
 //! other steps, but leaves these as they are. The seed still decides the spans and the delays.
 
-use std::{sync::Arc, time::Duration};
+mod erasures;
+mod faults;
+mod undo;
 
-use skein_catalog::{
-    deletions::{Action, Deletion, Receipt},
-    manifest::{IndexSegment, manifest_path},
-    restore_lock::{self, Journal},
-    segment::segment_path,
-};
-use skein_compact::restore::Undo;
-use skein_proto::otlp::trace::v1::span::Link;
+use skein_catalog::manifest::manifest_path;
 use skein_spans::BlockId;
 
 use crate::{
     Situation,
-    checks::Questions,
     corruption::Target,
     erasing::Erasure,
     mishaps::GRACE_SECONDS,
-    model::{Policy, SMALL_PATCH_SPANS, Span, Tenant, Trace},
+    model::{Policy, SMALL_PATCH_SPANS},
     restores::Recovery,
-    spans::{has_text, otlp_span},
     steps::{Nanos, Step},
     store::Refusal,
-    time::{DAY, HOUR, MINUTE, SECOND},
+    time::{DAY, HOUR, MINUTE},
     traffic::{Late, Traffic},
     world::Simulation,
 };
@@ -117,7 +110,7 @@ pub enum Script {
     ResendsToMaskedOversizedTrace,
     /// A corrupt segment hides rows whose copies have moved on to a later segment.
     CorruptSegmentBetweenCopies,
-    /// Of a segment with downsampled blocks and no replica, only the list of blocks can be read.
+    /// A segment with downsampled blocks has no replica, and is corrupt except for its block list.
     CorruptSegmentWithSoundList,
     /// Replicated segments are due for a merge while no replica can be written.
     MergeWithFailingReplicas,
@@ -247,10 +240,10 @@ impl Script {
                 take(world, &[send, hours(8), SendLate(Late::Any), Index, BackUp, PassRetention]);
                 take(world, &[ReplaceStore(Recovery::ResumedRestore), hours(2)]);
             }
-            Self::InterruptedRestore => hold_by_restore(world, true),
-            Self::AbandonedRestore => hold_by_restore(world, false),
-            Self::DownsamplingDueBeforeCancellation => hold_by_requests(world, true),
-            Self::SeriesOfRequests => hold_by_requests(world, false),
+            Self::InterruptedRestore => undo::hold_by_restore(world, true),
+            Self::AbandonedRestore => undo::hold_by_restore(world, false),
+            Self::DownsamplingDueBeforeCancellation => undo::hold_by_requests(world, true),
+            Self::SeriesOfRequests => undo::hold_by_requests(world, false),
             Self::MoveWithErasures => {
                 take(
                     world,
@@ -335,11 +328,13 @@ impl Script {
             }
             Self::ExpiredObjects => take(world, &[send, Index, hours(30), ExpireObjects]),
             Self::ArchivedObjects => take(world, &[send, Index, hours(30), ArchiveObjects]),
-            Self::ArchivedSegmentOfNewPatch => archive_segment_of_patch(world, true),
-            Self::ArchivedSegmentOfPatchWithoutMeta => archive_segment_of_patch(world, false),
+            Self::ArchivedSegmentOfNewPatch => faults::archive_segment_of_patch(world, true),
+            Self::ArchivedSegmentOfPatchWithoutMeta => {
+                faults::archive_segment_of_patch(world, false)
+            }
             Self::MaskEndsInGracePeriod
             | Self::MaskEndsBesideUnmarkedBlock
-            | Self::MaskEndsBesideArchivedBlock => end_mask_in_grace_period(world, self),
+            | Self::MaskEndsBesideArchivedBlock => erasures::end_mask_in_grace_period(world, self),
             Self::UnreadableBlock => {
                 take(world, &[send, Flush]);
                 let (path, data) =
@@ -415,7 +410,7 @@ impl Script {
                 take(world, &[send, send, send, Index, hours(1), erase(true, true)]);
                 take(world, &[hours(2); 3]);
                 world.take(erase(false, false));
-                resend_until_erased(world);
+                erasures::resend_until_erased(world);
                 take(world, &[Resend, Kill(Nanos(0)), Resend, Index]);
                 assert_eq!(world.tenant().erased.len(), 2);
                 world.assert_erased_text_is_gone();
@@ -518,8 +513,8 @@ impl Script {
             Self::KilledRestore => {
                 take(world, &[send, Index, Restart { has_compactor: false }]);
                 // The process dies before or after each of two writes, or of three.
-                (0..4).for_each(|countdown| kill_restore(world, true, countdown));
-                (0..6).for_each(|countdown| kill_restore(world, false, countdown));
+                (0..4).for_each(|countdown| undo::kill_restore(world, true, countdown));
+                (0..6).for_each(|countdown| undo::kill_restore(world, false, countdown));
                 world.take(EndFaults);
             }
             Self::LateErrorsAfterSampling => {
@@ -531,36 +526,44 @@ impl Script {
             }
             Self::MistakeCostsOnlyCounts => {
                 take(world, &[Send(Traffic::NoErrors), Index, Pass(Nanos(47 * HOUR))]);
-                undo_loss_of_counts(world);
+                undo::undo_loss_of_counts(world);
             }
             Self::MistakeJustAfterExpiry => {
                 take(world, &[Send(Traffic::Errors), Index, Pass(Nanos(10 * DAY))]);
                 take(world, &[Send(Traffic::NoErrors), Index, Pass(Nanos(10 * DAY - HOUR))]);
-                undo_loss_of_counts(world);
+                undo::undo_loss_of_counts(world);
             }
             Self::MistakeWithoutBlocks => {
                 take(world, &[Send(Traffic::NoErrors), Index, PassRetention, hours(48)]);
-                undo_loss_of_counts(world);
+                undo::undo_loss_of_counts(world);
                 take(world, &[SetPolicy(Policy { retention: 30 * DAY, ..short }), hours(8)]);
                 assert!(world.manifest().is_some_and(|it| it.counts_downsampled()));
             }
-            Self::LateSpansBeforeCancellation => cancel_after_late_spans(world, false),
-            Self::LateSpansBesideCancelledMask => cancel_after_late_spans(world, true),
-            Self::MaskUndoneBesideWeights => undo_mask_beside_weights(world),
-            Self::DeletionUndoneBesideLateSpans => undo_deletion_beside_late_spans(world),
-            Self::CorruptSegmentTurnsUnreadable => archive_corrupt_segment(world),
-            Self::CorruptSegmentBetweenCopies => corrupt_segment_between_copies(world),
-            Self::CorruptSegmentWithSoundList => corrupt_segment_with_sound_list(world),
-            Self::MergeWithFailingReplicas => merge_with_failing_replicas(world),
-            Self::UnfinishedRollbackOfMask => interrupt_rollback_of_mask(world),
-            Self::FailingReplicas => fail_replicas(world),
-            Self::ReplacedPatchBeforeCancellation => cancel_after_replaced_patch(world, false),
-            Self::ReplacedPatchBeforeCancelledMask => cancel_after_replaced_patch(world, true),
-            Self::PartlyDeletedBlockInGracePeriod => erase_beside_partly_deleted_block(world),
-            Self::ResendsToMaskedOversizedTrace => resend_to_masked_oversized_trace(world),
-            Self::HiddenRowsPastAllRules => erase_hidden_rows(world),
-            Self::LinkInUnlistedCallTable => erase_link_target(world, false),
-            Self::LinkToExpiredSegment => erase_link_target(world, true),
+            Self::LateSpansBeforeCancellation => undo::cancel_after_late_spans(world, false),
+            Self::LateSpansBesideCancelledMask => undo::cancel_after_late_spans(world, true),
+            Self::MaskUndoneBesideWeights => undo::undo_mask_beside_weights(world),
+            Self::DeletionUndoneBesideLateSpans => undo::undo_deletion_beside_late_spans(world),
+            Self::CorruptSegmentTurnsUnreadable => faults::archive_corrupt_segment(world),
+            Self::CorruptSegmentBetweenCopies => faults::corrupt_segment_between_copies(world),
+            Self::CorruptSegmentWithSoundList => faults::corrupt_segment_with_sound_list(world),
+            Self::MergeWithFailingReplicas => faults::merge_with_failing_replicas(world),
+            Self::UnfinishedRollbackOfMask => undo::interrupt_rollback_of_mask(world),
+            Self::FailingReplicas => faults::fail_replicas(world),
+            Self::ReplacedPatchBeforeCancellation => {
+                undo::cancel_after_replaced_patch(world, false)
+            }
+            Self::ReplacedPatchBeforeCancelledMask => {
+                undo::cancel_after_replaced_patch(world, true)
+            }
+            Self::PartlyDeletedBlockInGracePeriod => {
+                erasures::erase_beside_partly_deleted_block(world)
+            }
+            Self::ResendsToMaskedOversizedTrace => {
+                erasures::resend_to_masked_oversized_trace(world)
+            }
+            Self::HiddenRowsPastAllRules => erasures::erase_hidden_rows(world),
+            Self::LinkInUnlistedCallTable => erasures::erase_link_target(world, false),
+            Self::LinkToExpiredSegment => erasures::erase_link_target(world, true),
         }
     }
 }
@@ -569,105 +572,9 @@ fn take(world: &mut Simulation, steps: &[Step]) {
     steps.iter().for_each(|&step| world.take(step));
 }
 
-fn hold_by_restore(world: &mut Simulation, is_resumed: bool) {
-    use Step::*;
-    const IDLE: &str = "skein_restore_idle_seconds";
-    let hours = |count| Pass(Nanos(count * HOUR));
-    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index, hours(40)]);
-    send_new_user(world);
-    world.take(Index);
-    let before = world.manifest().unwrap().totals().spans;
-    world.interrupt_restore();
-    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
-    take(world, &[hours(1), erase, hours(10), Kill(Nanos(0)), hours(10)]);
-    take(world, &[Send(Traffic::Mixed), Index]);
-    assert!(world.gauge(IDLE) >= 21 * 3_600, "no alert");
-    assert!(world.manifest().unwrap().totals().spans > before, "indexing has stopped");
-    assert!(!world.manifest().unwrap().counts_downsampled() && world.tenant().erased.is_empty());
-    if is_resumed {
-        world.restore(None, Undo::None);
-        assert_eq!(world.gauge(IDLE), 0);
-    }
-    take(world, &[hours(2); 5]);
-    assert!(world.manifest().unwrap().counts_downsampled() && world.tenant().erased.len() == 1);
-    assert!(world.gauge(IDLE) == 0 && !world.objects().keys().any(|it| it.ends_with("/restore")));
-}
-
-fn hold_by_requests(world: &mut Simulation, is_cancelled: bool) {
-    use Step::*;
-    let is_downsampled = |world: &Simulation| world.manifest().unwrap().counts_downsampled();
-    let erase_another = |world: &mut Simulation| {
-        send_new_user(world);
-        let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
-        take(world, &[erase, Pass(Nanos(20 * MINUTE)), Pass(Nanos(20 * MINUTE))]);
-    };
-    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index]);
-    world.take(Pass(Nanos(2 * DAY - 30 * MINUTE)));
-    erase_another(world);
-    if is_cancelled {
-        take(world, &[Kill(Nanos(0)), Pass(Nanos(MINUTE))]);
-        assert!(!is_downsampled(world));
-        take(world, &[Cancel, Pass(Nanos(10 * MINUTE)), Pass(Nanos(10 * MINUTE))]);
-        assert!(world.reached.contains_key(&Situation::RequestUndone));
-    } else {
-        (0..3).for_each(|_| erase_another(world));
-    }
-    world.wait_until_quiet();
-    assert!(is_downsampled(world), "retention is still held back");
-}
-
-/// Sends a span of the open deletion again and again, whenever the scheduler works.
-fn resend_until_erased(world: &mut Simulation) {
-    let id = world.any_trace(|tenant, it| it.user == tenant.open[0].user).unwrap();
-    let trace = &world.tenant().traces[&id];
-    let span = otlp_span(id, &trace.user, &trace.spans[0]);
-    for _ in 0..8 {
-        world.wait_until_quiet();
-        world.run(async |_| tokio::time::advance(Duration::from_nanos(2 * HOUR)).await);
-        for _ in 0..20 {
-            world.push("shop", vec![span.clone()]);
-            world.pass(SECOND / 20);
-        }
-    }
-}
-
 fn abandon_block(world: &Simulation) {
     let path = format!("{}/{}/data.parquet", world.tenant().id, BlockId::random());
     world.bucket.set(&path, "spans".into());
-}
-
-/// Writes the journal of a restore without changes, kills it while it completes, and completes it again.
-fn kill_restore(world: &mut Simulation, commits: bool, countdown: u64) {
-    world.wait_until_quiet();
-    let (store, tenant, now) = (world.bucket.reliable(), world.tenant().id.clone(), world.now());
-    let is_committed = world.run(async |_| {
-        let lock = restore_lock::take(&*store, &tenant, now).await.unwrap().unwrap();
-        let mut seen = restore_lock::read_manifest(&*store, &tenant).await.unwrap().unwrap();
-        // A commit is refused if the manifest has changed.
-        seen.next_serial += u64::from(!commits);
-        let journal = Journal { lock, added: Vec::new(), replaced: Vec::new() };
-        restore_lock::commit(&*store, &tenant, &journal, (&seen, &seen), now).await.unwrap()
-    });
-    let journal = format!("@catalog/restores/{tenant}");
-    assert!(is_committed == Some(commits) && world.objects().contains_key(&journal));
-    world.bucket.state().kill_countdown = Some(countdown);
-    for is_killed in [true, false] {
-        let end =
-            world.run(async |_| restore_lock::complete(&*store, &tenant, None).await.unwrap());
-        assert_eq!(end.is_none(), is_killed);
-    }
-    assert!(!world.objects().contains_key(&journal), "the journal stays after kill {countdown}");
-    assert_eq!(world.manifest().unwrap().restore, None);
-}
-
-/// Changes the tenant's segments in the manifest while the process is down.
-fn edit_segments(world: &mut Simulation, downtime: u64, edit: impl Fn(&mut IndexSegment)) {
-    world.wait_until_quiet();
-    world.kill(0);
-    let mut manifest = world.manifest().unwrap();
-    manifest.segments.iter_mut().map(Arc::make_mut).for_each(edit);
-    world.bucket.set(manifest_path(&world.tenant().id).as_ref(), manifest.to_bytes().unwrap());
-    world.restart(downtime);
 }
 
 /// Sends traces until one has a new user, and makes it the subject.
@@ -678,410 +585,4 @@ fn send_new_user(world: &mut Simulation) {
         world.send(Traffic::NoErrors);
         world.subject = world.any_trace(|_, trace| !known.contains(&trace.user));
     }
-}
-
-/// Removes the rules as soon as retention has dropped the last span.
-fn undo_loss_of_counts(world: &mut Simulation) {
-    let deadline = world.now() + DAY;
-    while world.manifest().unwrap().totals().spans > 0 {
-        assert!(world.now() < deadline, "retention leaves spans");
-        world.pass(20 * MINUTE);
-    }
-    let wrong = Policy { errors: None, ..KEEPING_ERRORS };
-    take(world, &[Step::Mistake(wrong), Step::Pass(Nanos(8 * HOUR))]);
-    assert!(world.manifest().is_none_or(|it| !it.counts_downsampled()));
-    world.take(Step::UndoMistake);
-    assert!(world.manifest().unwrap().counts_downsampled());
-    assert!(!world.reached.contains_key(&Situation::MistakeUndone), "the report claims spans");
-}
-
-fn cancel_after_late_spans(world: &mut Simulation, has_mask: bool) {
-    use Step::*;
-    let erase = |is_mask| Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true });
-    world.merges = false;
-    world.write_overrides();
-    world.send(Traffic::Errors);
-    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    take(world, &[Send(Traffic::NoErrors), PassRetention]);
-    send_new_user(world);
-    take(world, &[Index, erase(false), Pass(Nanos(MINUTE)), Index]);
-    world.send_late_to(&errors[..1], false);
-    send_new_user(world);
-    world.take(Index);
-    if has_mask {
-        // Without a compactor, the mask cannot rewrite the block.
-        take(world, &[Restart { has_compactor: false }, erase(true), Cancel]);
-        world.tenant_mut().open.reverse();
-    }
-    take(world, &[Cancel, EndFaults, Pass(Nanos(HOUR)), Index]);
-    assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
-    assert!(world.manifest().unwrap().counts_downsampled());
-}
-
-fn end_mask_in_grace_period(world: &mut Simulation, script: Script) {
-    use Step::*;
-    send_new_user(world);
-    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
-    // The mask deletes the originals, but cannot take its last step.
-    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @deletions/erased/"));
-    take(world, &[Index, mask, Index, Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
-    let is_unmarked = script == Script::MaskEndsBesideUnmarkedBlock;
-    fn is_mark(request: &str) -> bool {
-        request.starts_with("PUT ") && request.contains("/meta.compacted.json")
-    }
-    if is_unmarked {
-        world.bucket.state().failing_requests =
-            Some(|it| it.starts_with("PUT @deletions/erased/") || is_mark(it));
-    }
-    world.reload_with_mistake(Policy { retention: HOUR, errors: None, sample: None, max_bytes: 0 });
-    world.take(Pass(Nanos(HOUR)));
-    assert!(world.tenant().erased.is_empty());
-    world.bucket.state().failing_requests = is_unmarked.then_some(is_mark as fn(&str) -> bool);
-    if script == Script::MaskEndsBesideArchivedBlock {
-        let indexes = world.objects().into_iter().filter(|(path, _)| path.ends_with("/index"));
-        world.bucket.state().refused.extend(indexes.map(|(_, it)| (it.tag, Refusal::Archived)));
-        world.take(Pass(Nanos(HOUR)));
-        assert!(world.tenant().erased.is_empty());
-        world.bucket.state().refused.clear();
-    }
-    world.take(Pass(Nanos(HOUR)));
-    assert_eq!(world.tenant().erased.len(), 1);
-    world.bucket.state().failing_requests = None;
-    world.take(Pass(Nanos(HOUR)));
-    take(world, &[UndoMistake, Index, Pass(Nanos(HOUR))]);
-}
-
-fn undo_mask_beside_weights(world: &mut Simulation) {
-    use Step::*;
-    world.merges = false;
-    world.write_overrides();
-    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention]);
-    let old: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    send_new_user(world);
-    world.take(BackUp);
-    world.send_late_to(&old, false);
-    world.take(Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true }));
-    world.merge_backup(true);
-    assert!(world.tenant().erased.is_empty());
-    assert!(world.tenant().traces[&old[0]].spans[0].is_estimated, "the restore does not warn");
-    // The rule retains all of the patch, so its counts must stay exact nevertheless.
-    world.tenant_mut().spans_mut().for_each(|span| span.is_estimated = false);
-    take(world, &[Index, PassRetention]);
-}
-
-fn undo_deletion_beside_late_spans(world: &mut Simulation) {
-    use Step::*;
-    world.send(Traffic::NoErrors);
-    let others: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    send_new_user(world);
-    // The rule for errors keeps the deleted trace, so the restore wants it back.
-    world.send_late_to(&[world.subject.unwrap()], true);
-    take(world, &[Index, BackUp]);
-    world.send_late_to(&others[..2], false);
-    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
-    let last = world.last_span_id;
-    take(world, &[erase, PassRetention]);
-    // The step may send a span to the deleted trace. It never comes back, and the model would undo nothing.
-    for trace in world.tenant_mut().traces.values_mut() {
-        trace.spans.retain(|span| span.id <= last);
-    }
-    world.merge_backup(true);
-    assert!(world.tenant().erased.is_empty());
-    let late = world.tenant().traces[&others[0]].spans.last().unwrap();
-    assert!(late.is_estimated, "the restore has lost counts without a warning");
-    world.take(Index);
-}
-
-fn resend_to_masked_oversized_trace(world: &mut Simulation) {
-    use Step::*;
-    world.merges = false;
-    world.write_overrides();
-    world.settings.compaction.max_compaction_spans = SMALL_PATCH_SPANS;
-    take(world, &[Grow; 7]);
-    let mask = Erasure { is_mask: true, is_by_query: false, is_of_subject: true };
-    take(world, &[Erase(mask), Index]);
-    let id = world.subject.unwrap();
-    world.resend_from(id, world.tenant().traces[&id].spans.len() - 2);
-    world.take(Index);
-    take(world, &[Pass(Nanos(3 * HOUR)); 3]);
-    assert_eq!(world.tenant().erased.len(), 1);
-    take(world, &[Pass(Nanos(2 * HOUR)), Index]);
-    assert!(world.manifest().unwrap().split.iter().any(|it| it.distinct_spans.is_some()));
-}
-
-/// Overwrites the first `bytes` of a segment, and lets a process without a compactor find that out.
-/// Returns the new tag.
-fn corrupt_unrepaired(world: &mut Simulation, segment: BlockId, bytes: usize) -> u64 {
-    let path = segment_path(&world.tenant().id, segment);
-    world.kill(0);
-    let mut content = world.objects()[path.as_ref()].bytes.to_vec();
-    content.iter_mut().take(bytes).for_each(|byte| *byte = 0);
-    let tag = world.bucket.set(path.as_ref(), content.into());
-    world.bucket.state().objects.retain(|path, _| !path.starts_with("@catalog/replicas/"));
-    world.settings.has_compactor = false;
-    world.restart(0);
-    // The query that finds the corruption may fail.
-    _ = world.search_all(None);
-    tag
-}
-
-fn corrupt_segment_between_copies(world: &mut Simulation) {
-    use Step::*;
-    world.merges = false;
-    world.write_overrides();
-    // Only a tenant with downsampled days goes on using the rest of its manifest.
-    take(world, &[Send(Traffic::NoErrors), PassRetention]);
-    world.take(SetPolicy(Policy { retention: 10 * DAY, ..KEEPING_ERRORS }));
-    (0..8).for_each(|_| world.send(Traffic::NoErrors));
-    // The patch of a larger trace would stay where it is.
-    world.subject = world.any_trace(|_, it| it.spans.len() == 1 && it.spans[0].is_protected());
-    for _ in 0..2 {
-        take(world, &[Index, Pass(Nanos(2 * DAY))]);
-        world.send_late_to(&[world.subject.unwrap()], false);
-    }
-    world.take(Index);
-    let segments = world.manifest().unwrap().segments;
-    let between = segments.iter().find(|it| it.hidden.is_some() && it.totals.blocks == 0);
-    corrupt_unrepaired(world, between.unwrap().id, usize::MAX);
-    let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], world.subject);
-    world.with_check(async |check| check.all(&questions).await).unwrap();
-}
-
-fn corrupt_segment_with_sound_list(world: &mut Simulation) {
-    use Step::*;
-    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention, Index]);
-    let segments = world.manifest().unwrap().segments;
-    let segment = segments.iter().find(|it| it.stage_nanos > 0 && it.totals.blocks > 0).unwrap();
-    corrupt_unrepaired(world, segment.id, segment.blocks.offset as usize);
-    world.tenants[world.focus].spans_mut().for_each(|span| span.is_estimated = true);
-    let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], None);
-    world.with_check(async |check| check.all(&questions).await).unwrap();
-}
-
-fn merge_with_failing_replicas(world: &mut Simulation) {
-    use Step::*;
-    (0..3).for_each(|_| world.send(Traffic::Errors));
-    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    take(world, &[Send(Traffic::NoErrors), PassRetention]);
-    // Two of these patches share an arrival window.
-    for trace in errors.chunks(1).take(3) {
-        world.pass(61 * MINUTE);
-        world.send_late_to(trace, false);
-        world.take(Index);
-    }
-    let before = world.manifest().unwrap().segments;
-    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @catalog/replicas/"));
-    (0..8).for_each(|_| world.pass(HOUR));
-    assert_eq!(world.manifest().unwrap().segments, before);
-    world.bucket.state().failing_requests = None;
-    take(world, &[Pass(Nanos(6 * HOUR)), Index]);
-    assert!(world.manifest().unwrap().segments.len() < before.len());
-}
-
-fn interrupt_rollback_of_mask(world: &mut Simulation) {
-    use Step::*;
-    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
-    let failures: [fn(&str) -> bool; 2] = [
-        |it| it.starts_with("PUT ") && it.contains("/meta.json"),
-        |it| it.starts_with("PUT ") && it.contains("/meta.compacted.json"),
-    ];
-    for (failing, is_indexed) in failures.into_iter().zip([false, true]) {
-        send_new_user(world);
-        world.take(if is_indexed { Index } else { Flush });
-        take(world, &[mask, Pass(Nanos(15 * MINUTE))]);
-        world.bucket.state().failing_requests = Some(failing);
-        take(world, &[Cancel, Restart { has_compactor: true }]);
-        assert!(world.manifest().unwrap().restore.is_some_and(|lock| lock.is_committed));
-        world.bucket.state().failing_requests = None;
-        take(world, &[Pass(Nanos(HOUR)), Index]);
-        assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
-    }
-}
-
-fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
-    use Step::*;
-    world.send(Traffic::Errors);
-    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    take(world, &[Send(Traffic::NoErrors), PassRetention]);
-    send_new_user(world);
-    let erase = Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true });
-    take(world, &[Index, erase, Pass(Nanos(MINUTE)), Index]);
-    for _ in 0..2 {
-        world.send_late_to(&errors[..1], false);
-        world.take(Index);
-    }
-    take(world, &[Cancel, Pass(Nanos(HOUR)), Index]);
-    assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
-    assert!(world.manifest().unwrap().counts_downsampled());
-}
-
-fn erase_beside_partly_deleted_block(world: &mut Simulation) {
-    use Step::*;
-    world.bucket.state().failing_requests =
-        Some(|it| it.starts_with("DELETE ") && it.ends_with("/meta.compacted.json"));
-    take(world, &[Send(Traffic::NoErrors), Index, PassRetention, Pass(Nanos(DAY))]);
-    send_new_user(world);
-    let short = Policy { retention: HOUR, errors: None, ..KEEPING_ERRORS };
-    take(world, &[Index, Mistake(short), Pass(Nanos(3 * HOUR))]);
-    let objects = world.objects();
-    let mut marked = objects.keys().filter_map(|it| it.strip_suffix("meta.compacted.json"));
-    assert!(marked.any(|block| !objects.contains_key(&format!("{block}data.parquet"))));
-    world.take(Erase(Erasure { is_mask: false, is_by_query: true, is_of_subject: true }));
-    world.bucket.state().failing_requests = None;
-    take(world, &[UndoMistake, Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
-    assert_eq!(world.tenant().erased.len(), 1);
-}
-
-fn fail_replicas(world: &mut Simulation) {
-    use Step::*;
-    world.take(Send(Traffic::Errors));
-    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    take(world, &[Send(Traffic::NoErrors), PassRetention, Index]);
-    let metas = |world: &Simulation| -> Vec<String> {
-        world.objects().into_keys().filter(|path| path.ends_with("/meta.json")).collect()
-    };
-    let write_patch = |world: &mut Simulation| {
-        world.bucket.state().failing_requests =
-            Some(|it| it.starts_with("PUT @catalog/replicas/") && !it.contains("manifest.json"));
-        world.send_late_to(&errors, false);
-        world.take(Flush);
-        let before = metas(world);
-        world.take(Index);
-        assert!(!world.manifest().unwrap().unpublished.is_empty());
-        assert_eq!(metas(world), before, "blocks were replaced before the replicas were written");
-        before
-    };
-    write_patch(world);
-    world.take(Corrupt(Target::LostManifest));
-    world.bucket.state().failing_requests = None;
-    take(world, &[Kill(Nanos(0)), Repair]);
-
-    let before = write_patch(world);
-    (0..30).for_each(|_| world.pass(MINUTE));
-    assert_ne!(metas(world), before, "indexing still waits for the replicas");
-    world.bucket.state().failing_requests = None;
-}
-
-fn archive_segment_of_patch(world: &mut Simulation, has_meta: bool) {
-    use Step::*;
-    world.merges = false;
-    world.write_overrides();
-    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
-    // The patch replaces a block of an earlier segment, and a new block.
-    let traces: Vec<u128> = world.tenant().traces.keys().copied().collect();
-    world.send_late_to(&traces, false);
-    world.take(Flush);
-    if !has_meta {
-        world.bucket.state().failing_requests =
-            Some(|it| it.starts_with("PUT ") && it.contains("/meta.json"));
-    }
-    world.take(Index);
-    world.kill(0);
-    world.bucket.state().failing_requests = None;
-    let before = world.manifest().unwrap();
-    assert!(!before.unpublished.is_empty());
-    let path = segment_path(&world.tenant().id, before.segments.last().unwrap().id).to_string();
-    let tag = world.objects()[&path].tag;
-    world.bucket.state().refused.insert(tag, Refusal::Archived);
-    world.restart(0);
-    world.pass(6 * HOUR);
-    world.send(Traffic::Mixed);
-    world.flush();
-    world.request_indexing();
-    (0..5).for_each(|_| world.pass(MINUTE));
-    let after = world.manifest().unwrap();
-    assert_eq!(after.totals().blocks, before.totals().blocks + 1, "only the new block is added");
-    assert_eq!(after.unpublished, before.unpublished);
-    (0..5).for_each(|_| world.pass(MINUTE));
-    assert_eq!(world.manifest().unwrap().write, after.write, "an idle tenant is written to");
-
-    world.bucket.state().refused.clear();
-    (0..5).for_each(|_| world.pass(MINUTE));
-    world.check();
-    assert!(world.manifest().unwrap().unpublished.is_empty());
-    world.take(LoseCatalog);
-}
-
-fn archive_corrupt_segment(world: &mut Simulation) {
-    use Step::*;
-    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
-    let tenant = world.tenant().id.clone();
-    let tag = corrupt_unrepaired(world, world.manifest().unwrap().segments[0].id, usize::MAX);
-    let all = world.search_all(None).unwrap();
-    assert_eq!(all.len(), world.tenant().traces.len());
-    world.bucket.state().refused.insert(tag, Refusal::Archived);
-    world.run(async |node| node.reader.poller.reconcile(&tenant).await.map(drop).unwrap());
-    assert_eq!(world.search_all(None).unwrap(), all);
-}
-
-fn erase_hidden_rows(world: &mut Simulation) {
-    use Step::*;
-    let began = world.now();
-    (0..8).for_each(|_| world.send(Traffic::NoErrors));
-    take(world, &[Index, Pass(Nanos(36 * HOUR))]);
-    // No rule may keep the trace, and no other trace may lead the deletion to its block.
-    let is_suitable = |tenant: &Tenant, trace: &Trace| {
-        !trace.has_error() && tenant.traces.values().filter(|it| it.user == trace.user).count() == 1
-    };
-    while world.subject.is_none_or(|id| world.tenant().traces[&id].has_error()) {
-        world.subject = world.any_trace(is_suitable);
-        world.send_late_to(&[world.subject.unwrap()], false);
-    }
-    world.take(Index);
-    // Expiry avoids cutting a segment, so the first block waits for the overlapping one of its patch.
-    edit_segments(world, 20 * DAY - 35 * HOUR, |it| it.first_arrival_unix_nano = began);
-    let erase = Erase(Erasure { is_mask: false, is_by_query: true, is_of_subject: true });
-    take(world, &[Pass(Nanos(6 * HOUR)), Send(Traffic::SameUser), erase]);
-    assert!(world.tenant().open[0].unlisted.contains(&world.subject.unwrap()));
-    // The long downtime looks like a wrong clock, and its grace period would delay the erasure.
-    let (store, tenant) = (world.bucket.reliable(), world.tenant().id.clone());
-    world.run(async |_| skein_compact::grace::confirm(&*store, &tenant).await.unwrap());
-    take(world, &[Pass(Nanos(2 * HOUR)); 5]);
-    assert_eq!(world.tenant().erased.len(), 1);
-}
-
-/// The model knows neither links nor services, so this script checks only the stored bytes.
-fn erase_link_target(world: &mut Simulation, has_expired: bool) {
-    const SECRET: &str = "secret-producer";
-    world.merges = false;
-    world.take(Step::SetPolicy(Policy { errors: None, ..KEEPING_ERRORS }));
-    let began = world.now();
-    // Each trace gets a segment of its own. Trace 2 links to trace 1, and trace 3 to trace 2.
-    for (trace, service) in [(1_u64, SECRET), (2, "relay"), (3, "consumer")] {
-        let start = began - HOUR + trace * 10 * MINUTE;
-        let mut span = otlp_span(trace.into(), "", &Span { id: 1, start, ..Span::default() });
-        let (trace_id, span_id) =
-            (u128::from(trace - 1).to_be_bytes().into(), span.span_id.clone());
-        span.links.extend((trace > 1).then(|| Link { trace_id, span_id, ..Link::default() }));
-        world.push(service, vec![span]);
-        world.flush();
-        world.request_indexing();
-        world.pass(if trace == 1 { 30 * HOUR } else { 6 * HOUR });
-    }
-    let segments = world.manifest().unwrap().segments;
-    assert!(segments[1..3].iter().all(|it| it.call_table().unwrap().targets.is_some()));
-    if has_expired {
-        world.pass(12 * HOUR);
-        world.wait_until_quiet();
-        assert_eq!(world.manifest().unwrap().segments, segments[1..]);
-    } else {
-        edit_segments(world, 0, |it| _ = it.tables.take_if(|_| it.id == segments[1].id));
-    }
-    let holders = |world: &Simulation| -> Vec<String> {
-        let objects = world.objects().into_iter();
-        objects.filter(|(_, it)| has_text(&it.bytes, SECRET)).map(|(path, _)| path).collect()
-    };
-    assert!(holders(world).iter().any(|path| path.contains(&segments[1].id.to_string())));
-    world.store_request(&Arc::new(Deletion {
-        id: BlockId::random(),
-        action: Action::Delete,
-        query: None,
-        traces: vec![1],
-        times: std::iter::once(0..u64::MAX).collect(),
-        receipt: Receipt { requested_unix_nano: world.now(), ..Receipt::default() },
-    }));
-    (0..4).for_each(|_| world.pass(HOUR));
-    assert_eq!(holders(world), [""; 0]);
-    let is_untouched = world.manifest().unwrap().segments.iter().any(|it| it.id == segments[2].id);
-    assert!(is_untouched, "a segment with other link targets was rewritten");
 }

@@ -1,0 +1,167 @@
+//! Scripts in which a segment is corrupt, archived or without a replica.
+
+use skein_catalog::segment::segment_path;
+use skein_spans::BlockId;
+
+use super::{KEEPING_ERRORS, take};
+use crate::{
+    checks::Questions,
+    corruption::Target,
+    model::Policy,
+    steps::{Nanos, Step},
+    store::Refusal,
+    time::{DAY, HOUR, MINUTE},
+    traffic::Traffic,
+    world::Simulation,
+};
+
+/// Overwrites the first `bytes` of a segment, and lets a process without a compactor find that out.
+/// Returns the new tag.
+fn corrupt_unrepaired(world: &mut Simulation, segment: BlockId, bytes: usize) -> u64 {
+    let path = segment_path(&world.tenant().id, segment);
+    world.kill(0);
+    let mut content = world.objects()[path.as_ref()].bytes.to_vec();
+    content.iter_mut().take(bytes).for_each(|byte| *byte = 0);
+    let tag = world.bucket.set(path.as_ref(), content.into());
+    world.bucket.state().objects.retain(|path, _| !path.starts_with("@catalog/replicas/"));
+    world.settings.has_compactor = false;
+    world.restart(0);
+    // The query that finds the corruption may fail.
+    _ = world.search_all(None);
+    tag
+}
+
+pub(super) fn corrupt_segment_between_copies(world: &mut Simulation) {
+    use Step::*;
+    world.merges = false;
+    world.write_overrides();
+    // Only a tenant with downsampled days goes on using the rest of its manifest.
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    world.take(SetPolicy(Policy { retention: 10 * DAY, ..KEEPING_ERRORS }));
+    (0..8).for_each(|_| world.send(Traffic::NoErrors));
+    // The patch of a larger trace would stay where it is.
+    world.subject = world.any_trace(|_, it| it.spans.len() == 1 && it.spans[0].is_protected());
+    for _ in 0..2 {
+        take(world, &[Index, Pass(Nanos(2 * DAY))]);
+        world.send_late_to(&[world.subject.unwrap()], false);
+    }
+    world.take(Index);
+    let segments = world.manifest().unwrap().segments;
+    let between = segments.iter().find(|it| it.hidden.is_some() && it.totals.blocks == 0);
+    corrupt_unrepaired(world, between.unwrap().id, usize::MAX);
+    let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], world.subject);
+    world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+pub(super) fn corrupt_segment_with_sound_list(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention, Index]);
+    let segments = world.manifest().unwrap().segments;
+    let segment = segments.iter().find(|it| it.stage_nanos > 0 && it.totals.blocks > 0).unwrap();
+    corrupt_unrepaired(world, segment.id, segment.blocks.offset as usize);
+    world.tenants[world.focus].spans_mut().for_each(|span| span.is_estimated = true);
+    let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], None);
+    world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+pub(super) fn merge_with_failing_replicas(world: &mut Simulation) {
+    use Step::*;
+    (0..3).for_each(|_| world.send(Traffic::Errors));
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    // Two of these patches share an arrival window.
+    for trace in errors.chunks(1).take(3) {
+        world.pass(61 * MINUTE);
+        world.send_late_to(trace, false);
+        world.take(Index);
+    }
+    let before = world.manifest().unwrap().segments;
+    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @catalog/replicas/"));
+    (0..8).for_each(|_| world.pass(HOUR));
+    assert_eq!(world.manifest().unwrap().segments, before);
+    world.bucket.state().failing_requests = None;
+    take(world, &[Pass(Nanos(6 * HOUR)), Index]);
+    assert!(world.manifest().unwrap().segments.len() < before.len());
+}
+
+pub(super) fn fail_replicas(world: &mut Simulation) {
+    use Step::*;
+    world.take(Send(Traffic::Errors));
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention, Index]);
+    let metas = |world: &Simulation| -> Vec<String> {
+        world.objects().into_keys().filter(|path| path.ends_with("/meta.json")).collect()
+    };
+    let write_patch = |world: &mut Simulation| {
+        world.bucket.state().failing_requests =
+            Some(|it| it.starts_with("PUT @catalog/replicas/") && !it.contains("manifest.json"));
+        world.send_late_to(&errors, false);
+        world.take(Flush);
+        let before = metas(world);
+        world.take(Index);
+        assert!(!world.manifest().unwrap().unpublished.is_empty());
+        assert_eq!(metas(world), before, "blocks were replaced before the replicas were written");
+        before
+    };
+    write_patch(world);
+    world.take(Corrupt(Target::LostManifest));
+    world.bucket.state().failing_requests = None;
+    take(world, &[Kill(Nanos(0)), Repair]);
+
+    let before = write_patch(world);
+    (0..30).for_each(|_| world.pass(MINUTE));
+    assert_ne!(metas(world), before, "indexing still waits for the replicas");
+    world.bucket.state().failing_requests = None;
+}
+
+pub(super) fn archive_segment_of_patch(world: &mut Simulation, has_meta: bool) {
+    use Step::*;
+    world.merges = false;
+    world.write_overrides();
+    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
+    // The patch replaces a block of an earlier segment, and a new block.
+    let traces: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    world.send_late_to(&traces, false);
+    world.take(Flush);
+    if !has_meta {
+        world.bucket.state().failing_requests =
+            Some(|it| it.starts_with("PUT ") && it.contains("/meta.json"));
+    }
+    world.take(Index);
+    world.kill(0);
+    world.bucket.state().failing_requests = None;
+    let before = world.manifest().unwrap();
+    assert!(!before.unpublished.is_empty());
+    let path = segment_path(&world.tenant().id, before.segments.last().unwrap().id).to_string();
+    let tag = world.objects()[&path].tag;
+    world.bucket.state().refused.insert(tag, Refusal::Archived);
+    world.restart(0);
+    world.pass(6 * HOUR);
+    world.send(Traffic::Mixed);
+    world.flush();
+    world.request_indexing();
+    (0..5).for_each(|_| world.pass(MINUTE));
+    let after = world.manifest().unwrap();
+    assert_eq!(after.totals().blocks, before.totals().blocks + 1, "only the new block is added");
+    assert_eq!(after.unpublished, before.unpublished);
+    (0..5).for_each(|_| world.pass(MINUTE));
+    assert_eq!(world.manifest().unwrap().write, after.write, "an idle tenant is written to");
+
+    world.bucket.state().refused.clear();
+    (0..5).for_each(|_| world.pass(MINUTE));
+    world.check();
+    assert!(world.manifest().unwrap().unpublished.is_empty());
+    world.take(LoseCatalog);
+}
+
+pub(super) fn archive_corrupt_segment(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(HOUR))]);
+    let tenant = world.tenant().id.clone();
+    let tag = corrupt_unrepaired(world, world.manifest().unwrap().segments[0].id, usize::MAX);
+    let all = world.search_all(None).unwrap();
+    assert_eq!(all.len(), world.tenant().traces.len());
+    world.bucket.state().refused.insert(tag, Refusal::Archived);
+    world.run(async |node| node.reader.poller.reconcile(&tenant).await.map(drop).unwrap());
+    assert_eq!(world.search_all(None).unwrap(), all);
+}

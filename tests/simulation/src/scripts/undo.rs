@@ -1,0 +1,202 @@
+//! Scripts in which something is restored or cancelled.
+
+use skein_catalog::restore_lock::{self, Journal};
+use skein_compact::restore::Undo;
+
+use super::{KEEPING_ERRORS, send_new_user, take};
+use crate::{
+    Situation,
+    erasing::Erasure,
+    model::Policy,
+    steps::{Nanos, Step},
+    time::{DAY, HOUR, MINUTE},
+    traffic::Traffic,
+    world::Simulation,
+};
+
+pub(super) fn hold_by_restore(world: &mut Simulation, is_resumed: bool) {
+    use Step::*;
+    const IDLE: &str = "skein_restore_idle_seconds";
+    let hours = |count| Pass(Nanos(count * HOUR));
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index, hours(40)]);
+    send_new_user(world);
+    world.take(Index);
+    let before = world.manifest().unwrap().totals().spans;
+    world.interrupt_restore();
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    take(world, &[hours(1), erase, hours(10), Kill(Nanos(0)), hours(10)]);
+    take(world, &[Send(Traffic::Mixed), Index]);
+    assert!(world.gauge(IDLE) >= 21 * 3_600, "no alert");
+    assert!(world.manifest().unwrap().totals().spans > before, "indexing has stopped");
+    assert!(!world.manifest().unwrap().counts_downsampled() && world.tenant().erased.is_empty());
+    if is_resumed {
+        world.restore(None, Undo::None);
+        assert_eq!(world.gauge(IDLE), 0);
+    }
+    take(world, &[hours(2); 5]);
+    assert!(world.manifest().unwrap().counts_downsampled() && world.tenant().erased.len() == 1);
+    assert!(world.gauge(IDLE) == 0 && !world.objects().keys().any(|it| it.ends_with("/restore")));
+}
+
+pub(super) fn hold_by_requests(world: &mut Simulation, is_cancelled: bool) {
+    use Step::*;
+    let is_downsampled = |world: &Simulation| world.manifest().unwrap().counts_downsampled();
+    let erase_another = |world: &mut Simulation| {
+        send_new_user(world);
+        let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+        take(world, &[erase, Pass(Nanos(20 * MINUTE)), Pass(Nanos(20 * MINUTE))]);
+    };
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index]);
+    world.take(Pass(Nanos(2 * DAY - 30 * MINUTE)));
+    erase_another(world);
+    if is_cancelled {
+        take(world, &[Kill(Nanos(0)), Pass(Nanos(MINUTE))]);
+        assert!(!is_downsampled(world));
+        take(world, &[Cancel, Pass(Nanos(10 * MINUTE)), Pass(Nanos(10 * MINUTE))]);
+        assert!(world.reached.contains_key(&Situation::RequestUndone));
+    } else {
+        (0..3).for_each(|_| erase_another(world));
+    }
+    world.wait_until_quiet();
+    assert!(is_downsampled(world), "retention is still held back");
+}
+
+/// Writes the journal of a restore without changes, kills it while it completes, and completes it again.
+pub(super) fn kill_restore(world: &mut Simulation, commits: bool, countdown: u64) {
+    world.wait_until_quiet();
+    let (store, tenant, now) = (world.bucket.reliable(), world.tenant().id.clone(), world.now());
+    let is_committed = world.run(async |_| {
+        let lock = restore_lock::take(&*store, &tenant, now).await.unwrap().unwrap();
+        let mut seen = restore_lock::read_manifest(&*store, &tenant).await.unwrap().unwrap();
+        // A commit is refused if the manifest has changed.
+        seen.next_serial += u64::from(!commits);
+        let journal = Journal { lock, added: Vec::new(), replaced: Vec::new() };
+        restore_lock::commit(&*store, &tenant, &journal, (&seen, &seen), now).await.unwrap()
+    });
+    let journal = format!("@catalog/restores/{tenant}");
+    assert!(is_committed == Some(commits) && world.objects().contains_key(&journal));
+    world.bucket.state().kill_countdown = Some(countdown);
+    for is_killed in [true, false] {
+        let end =
+            world.run(async |_| restore_lock::complete(&*store, &tenant, None).await.unwrap());
+        assert_eq!(end.is_none(), is_killed);
+    }
+    assert!(!world.objects().contains_key(&journal), "the journal stays after kill {countdown}");
+    assert_eq!(world.manifest().unwrap().restore, None);
+}
+
+/// Removes the rules as soon as retention has dropped the last span.
+pub(super) fn undo_loss_of_counts(world: &mut Simulation) {
+    let deadline = world.now() + DAY;
+    while world.manifest().unwrap().totals().spans > 0 {
+        assert!(world.now() < deadline, "retention leaves spans");
+        world.pass(20 * MINUTE);
+    }
+    let wrong = Policy { errors: None, ..KEEPING_ERRORS };
+    take(world, &[Step::Mistake(wrong), Step::Pass(Nanos(8 * HOUR))]);
+    assert!(world.manifest().is_none_or(|it| !it.counts_downsampled()));
+    world.take(Step::UndoMistake);
+    assert!(world.manifest().unwrap().counts_downsampled());
+    assert!(!world.reached.contains_key(&Situation::MistakeUndone), "the report claims spans");
+}
+
+pub(super) fn cancel_after_late_spans(world: &mut Simulation, has_mask: bool) {
+    use Step::*;
+    let erase = |is_mask| Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true });
+    world.merges = false;
+    world.write_overrides();
+    world.send(Traffic::Errors);
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    send_new_user(world);
+    take(world, &[Index, erase(false), Pass(Nanos(MINUTE)), Index]);
+    world.send_late_to(&errors[..1], false);
+    send_new_user(world);
+    world.take(Index);
+    if has_mask {
+        // Without a compactor, the mask cannot rewrite the block.
+        take(world, &[Restart { has_compactor: false }, erase(true), Cancel]);
+        world.tenant_mut().open.reverse();
+    }
+    take(world, &[Cancel, EndFaults, Pass(Nanos(HOUR)), Index]);
+    assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
+    assert!(world.manifest().unwrap().counts_downsampled());
+}
+
+pub(super) fn undo_mask_beside_weights(world: &mut Simulation) {
+    use Step::*;
+    world.merges = false;
+    world.write_overrides();
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention]);
+    let old: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    send_new_user(world);
+    world.take(BackUp);
+    world.send_late_to(&old, false);
+    world.take(Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true }));
+    world.merge_backup(true);
+    assert!(world.tenant().erased.is_empty());
+    assert!(world.tenant().traces[&old[0]].spans[0].is_estimated, "the restore does not warn");
+    // The rule retains all of the patch, so its counts must stay exact nevertheless.
+    world.tenant_mut().spans_mut().for_each(|span| span.is_estimated = false);
+    take(world, &[Index, PassRetention]);
+}
+
+pub(super) fn undo_deletion_beside_late_spans(world: &mut Simulation) {
+    use Step::*;
+    world.send(Traffic::NoErrors);
+    let others: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    send_new_user(world);
+    // The rule for errors keeps the deleted trace, so the restore wants it back.
+    world.send_late_to(&[world.subject.unwrap()], true);
+    take(world, &[Index, BackUp]);
+    world.send_late_to(&others[..2], false);
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    let last = world.last_span_id;
+    take(world, &[erase, PassRetention]);
+    // The step may send a span to the deleted trace. It never comes back, and the model would undo nothing.
+    for trace in world.tenant_mut().traces.values_mut() {
+        trace.spans.retain(|span| span.id <= last);
+    }
+    world.merge_backup(true);
+    assert!(world.tenant().erased.is_empty());
+    let late = world.tenant().traces[&others[0]].spans.last().unwrap();
+    assert!(late.is_estimated, "the restore has lost counts without a warning");
+    world.take(Index);
+}
+
+pub(super) fn interrupt_rollback_of_mask(world: &mut Simulation) {
+    use Step::*;
+    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
+    let failures: [fn(&str) -> bool; 2] = [
+        |it| it.starts_with("PUT ") && it.contains("/meta.json"),
+        |it| it.starts_with("PUT ") && it.contains("/meta.compacted.json"),
+    ];
+    for (failing, is_indexed) in failures.into_iter().zip([false, true]) {
+        send_new_user(world);
+        world.take(if is_indexed { Index } else { Flush });
+        take(world, &[mask, Pass(Nanos(15 * MINUTE))]);
+        world.bucket.state().failing_requests = Some(failing);
+        take(world, &[Cancel, Restart { has_compactor: true }]);
+        assert!(world.manifest().unwrap().restore.is_some_and(|lock| lock.is_committed));
+        world.bucket.state().failing_requests = None;
+        take(world, &[Pass(Nanos(HOUR)), Index]);
+        assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
+    }
+}
+
+pub(super) fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
+    use Step::*;
+    world.send(Traffic::Errors);
+    let errors: Vec<u128> = world.tenant().traces.keys().copied().collect();
+    take(world, &[Send(Traffic::NoErrors), PassRetention]);
+    send_new_user(world);
+    let erase = Erase(Erasure { is_mask, is_by_query: false, is_of_subject: true });
+    take(world, &[Index, erase, Pass(Nanos(MINUTE)), Index]);
+    for _ in 0..2 {
+        world.send_late_to(&errors[..1], false);
+        world.take(Index);
+    }
+    take(world, &[Cancel, Pass(Nanos(HOUR)), Index]);
+    assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
+    assert!(world.manifest().unwrap().counts_downsampled());
+}
