@@ -591,6 +591,36 @@ async fn an_idle_ingester_repeats_the_failed_removal_of_a_segment() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_removal_overtakes_the_slow_write_of_a_cancelled_push() {
+    for is_erasure in [false, true] {
+        let (store, [view, _]) = shared_store();
+        let node = Node::start("a", &(view.clone() as Arc<dyn ObjectStore>)).await;
+        let (log, second) = (node.ingester.logs(None).remove(0), Duration::from_secs(1));
+        view.hold(|request, path| request == Request::Put && path.ends_with("0000000001"));
+        let cancelled = crate::log::record(1, &Payload::Otlp(request(0)));
+        let writer = node.ingester.writer().unwrap();
+        tokio::time::timeout(second, writer.log.append(&tenant(), cancelled)).await.unwrap_err();
+        let removing = async {
+            if is_erasure {
+                node.ingester.flush_and_clear_logs().await.unwrap();
+            } else {
+                node.push(1).await.unwrap();
+                node.ingester.flush(None).await.unwrap();
+            }
+            view.waiting()
+        };
+        let releasing = async {
+            tokio::time::sleep(3 * second).await;
+            view.release();
+        };
+        let (unfinished_writes, ()) = tokio::join!(removing, releasing);
+        assert!(!is_erasure || unfinished_writes == 0, "the erasure has missed a segment");
+        tokio::time::sleep(second).await;
+        assert!(segments(&*store, &log).await.unwrap().is_empty(), "{is_erasure}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_ingester_removes_the_segments_of_failed_writes() {
     let (store, [view, _]) = shared_store();
     let node = Node::start("a", &(view.clone() as Arc<dyn ObjectStore>)).await;

@@ -109,6 +109,8 @@ struct LogState {
     epoch: u64,
     /// The number of the next segment.
     next: AtomicU64,
+    /// The segments whose puts have not returned yet.
+    putting: watch::Sender<BTreeSet<u64>>,
     /// The links that no segment has yet. After a takeover: those of the segments that were read.
     links: Mutex<Links>,
     inventory: Inventory,
@@ -333,12 +335,14 @@ impl Log for ObjectLog {
     }
 
     async fn list(&self) -> Result<Vec<u64>> {
+        self.shared.wait_for_puts(self.last_segment()).await;
         let segments = folder::segments(&*self.shared.store, &self.shared.id).await?;
         Ok(segments.into_iter().map(|segment| segment.number).collect())
     }
 
     async fn remove(&self, segments: &[u64]) -> Result<()> {
         let numbers = Ranges::of(segments.iter().copied());
+        self.shared.wait_for_puts(segments.iter().copied().max().unwrap_or(0)).await;
         self.shared.links.lock().forget(&numbers);
         if !inventory::release(&self.shared, &numbers).await? && !self.is_ownerless() {
             // The process that ends the log removes them.
@@ -407,6 +411,7 @@ impl LogState {
             id,
             epoch,
             next: AtomicU64::new(1),
+            putting: watch::Sender::default(),
             links: Mutex::default(),
             inventory: Inventory::default(),
             lost: watch::Sender::new(false),
@@ -452,9 +457,12 @@ impl LogState {
                 batch.push(append);
             }
             last_put = Some(Stopwatch::start());
-            let (this, segment) = (self.clone(), self.next.fetch_add(1, SeqCst));
+            let (this, segment) = (self.clone(), self.next.load(SeqCst));
+            self.putting.send_modify(|all| _ = all.insert(segment));
+            self.next.store(segment + 1, SeqCst);
             tokio::spawn(async move {
                 this.put(segment, batch, settings.append_max()).await;
+                this.putting.send_modify(|all| _ = all.remove(&segment));
                 drop(put);
             });
         }
@@ -500,6 +508,12 @@ impl LogState {
             tracing::debug!(%error, "failed to remove a segment of a WAL that was taken over");
         }
         Err(taken())
+    }
+
+    /// Waits until the puts of all segments up to `last` have returned. No request waits for a trial,
+    /// or for an append that was given up, so a listing or a deletion could overtake their puts.
+    async fn wait_for_puts(&self, last: u64) {
+        drop(self.putting.subscribe().wait_for(|all| all.range(..=last).next().is_none()).await);
     }
 
     /// Records the error of a write, or its success. Logs the beginning and the end of failures.
