@@ -22,6 +22,9 @@ use crate::{
     world::Simulation,
 };
 
+/// A part of the problem that names a replaced block without a meta.
+pub const LOST_ORIGINAL: &str = "has no meta.json, so its deleted or masked spans stay erased";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Erasure {
     pub is_mask: bool,
@@ -131,6 +134,7 @@ impl Simulation {
             user,
             is_mask,
             is_cancelled: false,
+            lacks_originals: false,
             rewritten: None,
             requested,
             is_clock_set_back: false,
@@ -173,8 +177,7 @@ impl Simulation {
             if request.is_cancelled && receipt.is_undone() {
                 // The store has the receipt a moment before the process knows it.
                 self.wait_until_quiet();
-                self.tenant_mut().set_fate(&request.user, Fate::Untouched, |_| true);
-                self.reach(Situation::RequestUndone);
+                self.end_cancellation(&request, &receipt.obstacles);
                 continue;
             }
             if receipt.state == State::Erased {
@@ -197,6 +200,14 @@ impl Simulation {
                 tenant.set_fate(&request.user, fate, |trace| trace.fate != Fate::Undecided);
             }
             tenant.open.push(request);
+        }
+    }
+
+    /// All traces of a cancelled request must be back, unless `problems` name an original that a backup lacked.
+    pub fn end_cancellation(&mut self, request: &Request, problems: &[String]) {
+        if !request.lacks_originals || !problems.iter().any(|it| it.contains(LOST_ORIGINAL)) {
+            self.tenant_mut().set_fate(&request.user, Fate::Untouched, |_| true);
+            self.reach(Situation::RequestUndone);
         }
     }
 

@@ -138,6 +138,8 @@ pub struct Request {
     pub user: String,
     pub is_mask: bool,
     pub is_cancelled: bool,
+    /// True if the store was copied from a backup that lacks the metas of the blocks that it replaced.
+    pub lacks_originals: bool,
     /// The time at which the receipt was first seen to say `rewritten`.
     pub rewritten: Option<u64>,
     pub requested: u64,

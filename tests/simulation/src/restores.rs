@@ -8,6 +8,7 @@ use skein_compact::restore::{Report, Restore, RestoreOptions, Undo};
 
 use crate::{
     Situation,
+    erasing::LOST_ORIGINAL,
     model::{Fate, Policy, Request, Tenant, Trace},
     process::Node,
     store::{Bucket, Objects},
@@ -81,6 +82,7 @@ impl Simulation {
                 let is_due = now > first.sent + old.policy.retention && !first.may_be_downsampled;
                 trace.has_late_spans() && is_due && old.policy.errors.is_some()
             });
+            old.open.iter_mut().for_each(|it| it.lacks_originals |= how != Recovery::Snapshot);
             *tenant = old;
         }
         if has_old_patch && how == Recovery::Copy {
@@ -96,7 +98,12 @@ impl Simulation {
             let focus = self.focus;
             for at in 0..self.tenants.len() {
                 self.focus = at;
-                self.restore(Some(&objects), Undo::None);
+                let Report { problems, .. } = self.restore(Some(&objects), Undo::None);
+                // The restore undoes a cancelled request of the backup instead of opening it.
+                let open = &mut self.tenant_mut().open;
+                for request in Vec::from_iter(open.extract_if(.., |it| it.is_cancelled)) {
+                    self.end_cancellation(&request, &problems);
+                }
             }
             self.focus = focus;
         }
@@ -215,7 +222,9 @@ impl Simulation {
         };
         self.note(format!("  {report:?}"));
         let is_all_outdated = report.outdated_blocks > 0 && report.blocks == 0;
-        assert!(report.problems.len() <= is_all_outdated.into(), "the restore is incomplete");
+        let may_lack = self.tenant().open.iter().any(|it| it.is_cancelled && it.lacks_originals);
+        let problems = report.problems.iter().filter(|it| !may_lack || !it.contains(LOST_ORIGINAL));
+        assert!(problems.count() <= is_all_outdated.into(), "the restore is incomplete");
         if warns_of_estimates || report.estimated_segments > 0 {
             self.tenant_mut().spans_mut().for_each(|it| it.is_estimated |= it.may_be_downsampled);
         }

@@ -116,6 +116,12 @@ pub enum Script {
     MergeWithFailingReplicas,
     /// The rollback of a cancelled mask has committed, but cannot write its metas or its marks.
     UnfinishedRollbackOfMask,
+    /// A backup is taken between the cancellation of a mask and its rollback, and is copied back.
+    CopyBeforeRollback,
+    /// Like `CopyBeforeRollback`, but the backup is restored.
+    RestoreBeforeRollback,
+    /// Like `CopyBeforeRollback`, but the trace is downsampled, so its segment has a replica.
+    CopyWithReplicasBeforeRollback,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -148,7 +154,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 61] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -193,6 +199,9 @@ impl Script {
         Self::CorruptSegmentWithSoundList,
         Self::MergeWithFailingReplicas,
         Self::UnfinishedRollbackOfMask,
+        Self::CopyBeforeRollback,
+        Self::RestoreBeforeRollback,
+        Self::CopyWithReplicasBeforeRollback,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -548,6 +557,9 @@ impl Script {
             Self::CorruptSegmentWithSoundList => faults::corrupt_segment_with_sound_list(world),
             Self::MergeWithFailingReplicas => faults::merge_with_failing_replicas(world),
             Self::UnfinishedRollbackOfMask => undo::interrupt_rollback_of_mask(world),
+            Self::CopyBeforeRollback
+            | Self::RestoreBeforeRollback
+            | Self::CopyWithReplicasBeforeRollback => undo::back_up_before_rollback(world, self),
             Self::FailingReplicas => faults::fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => {
                 undo::cancel_after_replaced_patch(world, false)

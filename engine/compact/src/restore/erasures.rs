@@ -71,6 +71,8 @@ pub(super) struct Erasures {
     pub(super) newer: BTreeSet<BlockId>,
     /// The traces of the masks that are undone.
     unmasked: Vec<Listed>,
+    /// The blocks that the open requests which are undone have replaced.
+    pub(super) originals: BTreeSet<BlockId>,
     /// The finished masks that only the backup knows, with their traces.
     pub(super) new_masks: Vec<(BlockId, Listed)>,
     /// The finished requests that are undone.
@@ -109,8 +111,9 @@ impl Erasures {
         let mut own = read_all(store, tenant, context.cancelled.is_none()).await?;
         if context.cancelled.is_some() {
             // The work of all open requests is undone, and the others do theirs again.
-            let open = own.into_values().filter_map(|found| found.deletion);
-            let masks = open.filter(|deletion| deletion.action != Action::Delete);
+            let open = Vec::from_iter(own.into_values().filter_map(|found| found.deletion));
+            erasures.originals.extend(open.iter().flat_map(|it| &it.receipt.replaced_blocks));
+            let masks = open.into_iter().filter(|deletion| deletion.action != Action::Delete);
             erasures.unmasked = masks.map(|mask| Listed::Ids(mask.traces)).collect();
             erasures.has_masks = !erasures.unmasked.is_empty();
             return Ok(erasures);
@@ -177,6 +180,7 @@ impl Erasures {
             let is_cancelled = matches!(found.decision, Some(Decision::Cancel(_)));
             if is_lacking && (is_cancelled || is_named) {
                 self.allows_rollback = false;
+                self.originals.extend(&deletion.receipt.replaced_blocks);
                 self.unmasked.extend(is_mask.then_some(Listed::Ids(deletion.traces)));
                 return Ok(());
             }

@@ -193,6 +193,14 @@ fn complete(context: &Context, survey: &Survey, changes: &Changes, report: &mut 
     report.undone = erasures.undone.iter().map(|deletion| deletion.id).collect();
     report.cancelled.clone_from(&erasures.to_cancel);
     report.problems.extend(survey.problems.iter().cloned());
+    // A backup lacks the marks of replaced blocks, and so does a store that was copied from one.
+    let indexed: BTreeSet<BlockId> = survey.source.blocks.values().map(|it| it.meta.id).collect();
+    for &id in erasures.originals.difference(&indexed) {
+        let found = survey.in_source(id);
+        if found.has_data && !found.has_meta && !found.is_marked && !survey.has_sound(id) {
+            report.problems.push(format!("block {id} has no meta.json, so its deleted or masked spans stay erased; restore a backup from before the request"));
+        }
+    }
     report.problems.sort();
     report.problems.dedup();
 

@@ -220,7 +220,7 @@ impl<'a> Planner<'a> {
         let lacking = index.blocks.values().filter(|block| !survey.has_sound(block.meta.id));
         let lacking: Vec<_> = lacking.map(|block| (block.serial, block.meta.clone())).collect();
         let mut unlisted: Vec<_> = lacking.iter().map(|(_, meta)| meta.clone()).collect();
-        unlisted.retain(|meta| !survey.has_source_data(meta.id));
+        unlisted.retain(|meta| !survey.in_source(meta.id).has_data);
         self.verdicts.verify(context, Side::Source, &unlisted).await?;
         for (serial, meta) in &lacking {
             if let Some(reason) = self.verdicts.corruption(Side::Source, meta.id) {
@@ -355,10 +355,8 @@ impl<'a> Planner<'a> {
                 }
             }
             if self.known.contains(&meta.id) {
-                self.present.insert(
-                    meta.id,
-                    meta.total_spans.saturating_sub(candidate.block.hidden.count()),
-                );
+                let spans = meta.total_spans.saturating_sub(candidate.block.hidden.count());
+                self.present.insert(meta.id, spans);
             } else if let Outcome::Outdated(undone) = self.restore(candidate).await? {
                 outdated.push((candidate, undone));
             }
@@ -411,7 +409,7 @@ impl<'a> Planner<'a> {
         let (survey, meta) = (self.survey, &block.meta);
         !is_indexed
             || !survey.source.corrupt.is_empty()
-            || !survey.has_source_data(meta.id)
+            || !survey.in_source(meta.id).has_data
             || !survey.broken.is_empty()
             || block.hidden.count() >= meta.total_spans
             || !block.hidden.is_empty() && self.may_lack_patch()
@@ -453,11 +451,8 @@ impl<'a> Planner<'a> {
             return Ok(Outcome::Done);
         }
         if self.is_outdated(meta, &found, &erased.rows).await? {
-            return Ok(Outcome::Outdated(requests_in(
-                &erasures.undone_traces,
-                &found.source,
-                &missing,
-            )));
+            let undone = requests_in(&erasures.undone_traces, &found.source, &missing);
+            return Ok(Outcome::Outdated(undone));
         }
         if let Some(request) = erased.unknown {
             self.report.problems.push(format!(

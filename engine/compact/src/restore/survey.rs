@@ -18,7 +18,7 @@ use skein_spans::BlockId;
 use super::{
     BLOCKS_AT_ONCE, Context, Side, State, diagnosed,
     erasures::Erasures,
-    inventory::{Block, Index, Inventory},
+    inventory::{Block, Directory, Index, Inventory},
     resumption::Resumption,
     verdicts::Verdicts,
 };
@@ -41,6 +41,7 @@ pub(super) struct Repair {
 }
 
 /// The state of the store and of the source.
+#[derive(Default)]
 pub(super) struct Survey {
     pub(super) target: Inventory,
     /// The manifest of the backup, or that of a checkpoint.
@@ -80,11 +81,9 @@ impl Survey {
             }
             state.has_checked_target = true;
         }
-        let corrupt_segments = target.index.segments().iter().map(|segment| segment.id);
-        let corrupt_segments: Vec<BlockId> = corrupt_segments
-            .filter(|&id| verdicts.corruption(Side::Target, id).is_some())
-            .collect();
-        target.index.corrupt.extend(corrupt_segments);
+        let mut corrupt = Vec::from_iter(target.index.segments().iter().map(|segment| segment.id));
+        corrupt.retain(|&id| verdicts.corruption(Side::Target, id).is_some());
+        target.index.corrupt.extend(corrupt);
 
         let (mut checkpoint, mut grace) = (context.cancelled.clone(), None);
         if checkpoint.is_none() {
@@ -105,20 +104,8 @@ impl Survey {
             }
         };
         let erasures = Erasures::read(context, checkpoint.map(|it| it.taken_unix_nano)).await?;
-        let mut survey = Self {
-            problems: erasures.problems.clone(),
-            target,
-            source,
-            candidates: Vec::new(),
-            erasures,
-            repairs: BTreeMap::new(),
-            broken: BTreeMap::new(),
-            kept: BTreeSet::new(),
-            new_kept: Vec::new(),
-            is_kept_list_corrupt: false,
-            grace,
-            backup: None,
-        };
+        let problems = erasures.problems.clone();
+        let mut survey = Self { problems, target, source, erasures, grace, ..Self::default() };
         if let Some(backup) = &backup {
             survey.find_repairs(context, verdicts, backup).await?;
         }
@@ -134,9 +121,9 @@ impl Survey {
         self.target.live.contains_key(&id) && !self.broken.contains_key(&id)
     }
 
-    /// Returns true if the listing of the source has the data of this block.
-    pub(super) fn has_source_data(&self, id: BlockId) -> bool {
-        self.backup.as_deref().unwrap_or(&self.target).directory(id).has_data
+    /// Returns a block's directory as the listing of the source has it.
+    pub(super) fn in_source(&self, id: BlockId) -> Directory {
+        self.backup.as_deref().unwrap_or(&self.target).directory(id)
     }
 
     /// Returns true if queries of the backup read this block.
@@ -171,14 +158,10 @@ impl Survey {
         backup: &Inventory,
     ) -> Result<()> {
         for (&id, reason) in &self.target.corrupt_metas {
-            match backup.meta(id) {
-                Some(meta) => {
-                    drop(self.repairs.insert(id, Repair { meta: meta.clone(), needs_files: false }))
-                }
-                None if is_asked(context, id) => {
-                    self.problems.push(format!("{reason}, and the backup lacks this block"))
-                }
-                None => {}
+            if let Some(meta) = backup.meta(id) {
+                self.repairs.insert(id, Repair { meta: meta.clone(), needs_files: false });
+            } else if is_asked(context, id) {
+                self.problems.push(format!("{reason}, and the backup lacks this block"));
             }
         }
         let unlisted: Vec<Arc<BlockMeta>> =
@@ -269,23 +252,17 @@ impl Survey {
 
     async fn read_kept(&mut self, context: &Context) -> Result<()> {
         let (tenant, now) = (&context.tenant, context.now());
-        let saved = match &context.backup {
-            Some(backup) => match diagnosed(
-                &**backup,
-                &kept::kept_path(tenant),
-                kept::read(&**backup, tenant).await,
-            )
-            .await
-            {
+        let mut saved = None;
+        if let Some(backup) = context.backup.as_deref() {
+            let read = kept::read(backup, tenant).await;
+            match diagnosed(backup, &kept::kept_path(tenant), read).await {
                 Err(error) if error.is_damage() => {
                     self.problems
                         .push(format!("the kept traces of the backup are skipped: {error}"));
-                    None
                 }
-                read => Some(read?).filter(|list| list.version != BlockId::default()),
-            },
-            None => None,
-        };
+                read => saved = Some(read?).filter(|list| list.version != BlockId::default()),
+            }
+        }
         let own = match kept::read(&*context.store, tenant).await {
             Err(error) if error.kind() == ErrorKind::Data => {
                 self.is_kept_list_corrupt = saved.is_some();

@@ -12,7 +12,7 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
-use super::{catalog::TenantCatalog, erasure::Erasure, pass::Pass};
+use super::{catalog::TenantCatalog, erasure::Erasure, pass::Pass, repair::repair_checkpoint};
 use crate::restore::{Restore, RestoreOptions};
 
 /// Whether a request can be cancelled.
@@ -145,8 +145,9 @@ pub(super) async fn roll_back(
     let (store, clock) = (pass.parts.store.clone(), pass.parts.clock.clone());
     let (tenant, settings) = (pass.id.clone(), pass.settings.clone());
     let restore = Restore::new(store, None, clock, tenant, settings, RestoreOptions::default());
+    let repaired = repair_checkpoint(pass, &catalog.replicas, (*checkpoint).clone()).await?;
     catalog.manifests.doubt();
-    let report = restore.rolling_back_to(checkpoint.clone()).apply().await?;
+    let report = restore.rolling_back_to(Arc::new(repaired)).apply().await?;
     let reconciliation = catalog.reconcile(pass).await?;
     catalog.repair(pass, reconciliation).await?;
 
@@ -169,13 +170,10 @@ pub(super) async fn roll_back(
         ..deletion.receipt
     };
     deletions::finish(pass.store, pass.id, &deletion).await?;
-    match deletion.receipt.obstacles.first() {
-        Some(problem) => {
-            tracing::error!(tenant = %pass.id, deletion = %deletion.id, %problem, "a deletion was cancelled, but some traces could not be restored");
-        }
-        None => {
-            tracing::info!(tenant = %pass.id, deletion = %deletion.id, "a deletion was cancelled, and its traces were restored")
-        }
+    if let Some(problem) = deletion.receipt.obstacles.first() {
+        tracing::error!(tenant = %pass.id, deletion = %deletion.id, %problem, "a deletion was cancelled, but some traces could not be restored");
+    } else {
+        tracing::info!(tenant = %pass.id, deletion = %deletion.id, "a deletion was cancelled, and its traces were restored");
     }
     pass.parts.catalog.set_deletion(pass.id, Arc::new(deletion));
     Ok(())

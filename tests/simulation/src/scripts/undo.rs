@@ -3,11 +3,12 @@
 use skein_catalog::restore_lock::{self, Journal};
 use skein_compact::restore::Undo;
 
-use super::{KEEPING_ERRORS, send_new_user, take};
+use super::{KEEPING_ERRORS, Script, send_new_user, take};
 use crate::{
     Situation,
     erasing::Erasure,
     model::Policy,
+    restores::Recovery,
     steps::{Nanos, Step},
     time::{DAY, HOUR, MINUTE},
     traffic::Traffic,
@@ -182,6 +183,28 @@ pub(super) fn interrupt_rollback_of_mask(world: &mut Simulation) {
         take(world, &[Pass(Nanos(HOUR)), Index]);
         assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
     }
+}
+
+pub(super) fn back_up_before_rollback(world: &mut Simulation, script: Script) {
+    use Step::*;
+    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
+    let has_replicas = script == Script::CopyWithReplicasBeforeRollback;
+    let how =
+        if script == Script::RestoreBeforeRollback { Recovery::Restore } else { Recovery::Copy };
+    if has_replicas {
+        take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention]);
+        world.subject = world.any_trace(|_, trace| trace.has_error());
+    } else {
+        send_new_user(world);
+    }
+    take(world, &[Index, mask, Pass(Nanos(15 * MINUTE))]);
+    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @catalog/restores/"));
+    take(world, &[Cancel, BackUp]);
+    assert!(world.tenant().open[0].is_cancelled);
+    world.bucket.state().failing_requests = None;
+    take(world, &[ReplaceStore(how), Pass(Nanos(HOUR)), Index]);
+    assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
+    assert_eq!(world.reached.contains_key(&Situation::RequestUndone), has_replicas);
 }
 
 pub(super) fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
