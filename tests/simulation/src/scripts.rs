@@ -122,6 +122,8 @@ pub enum Script {
     RestoreBeforeRollback,
     /// Like `CopyBeforeRollback`, but the trace is downsampled, so its segment has a replica.
     CopyWithReplicasBeforeRollback,
+    /// Wrong settings expire one downsampled day. The segment of another is lost and repaired before the restore.
+    RepairInGracePeriod,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -154,7 +156,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 62] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -202,6 +204,7 @@ impl Script {
         Self::CopyBeforeRollback,
         Self::RestoreBeforeRollback,
         Self::CopyWithReplicasBeforeRollback,
+        Self::RepairInGracePeriod,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -560,6 +563,7 @@ impl Script {
             Self::CopyBeforeRollback
             | Self::RestoreBeforeRollback
             | Self::CopyWithReplicasBeforeRollback => undo::back_up_before_rollback(world, self),
+            Self::RepairInGracePeriod => undo::repair_in_grace_period(world),
             Self::FailingReplicas => faults::fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => {
                 undo::cancel_after_replaced_patch(world, false)

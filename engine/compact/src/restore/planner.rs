@@ -211,10 +211,9 @@ impl<'a> Planner<'a> {
         let mut index = survey.source.clone();
         if context.backup.is_some() {
             self.verdicts.verify_segments(context, Side::Source, index.segments()).await?;
-            let ids = survey.source.segments().iter().map(|segment| segment.id);
-            index
-                .corrupt
-                .extend(ids.filter(|&id| self.verdicts.corruption(Side::Source, id).is_some()));
+            let mut ids = Vec::from_iter(index.segments().iter().map(|segment| segment.id));
+            ids.retain(|&id| self.verdicts.corruption(Side::Source, id).is_some());
+            index.corrupt.extend(ids);
         }
         index.remove_corrupt();
         let lacking = index.blocks.values().filter(|block| !survey.has_sound(block.meta.id));
@@ -489,9 +488,8 @@ impl<'a> Planner<'a> {
         };
         let hidden = rows.as_ref().map(|rows| all_rows().without(rows)).unwrap_or_default();
         self.coverage.add(Side::Source, Block { meta: meta.clone(), hidden }, origin);
-        self.changes
-            .added
-            .push(Addition { spans: missing, ..self.addition(Side::Source, meta, rows) });
+        let addition = self.addition(Side::Source, meta, rows);
+        self.changes.added.push(Addition { spans: missing, ..addition });
         self.report.spans += missing;
         self.restored.push((meta.clone(), taken));
         self.stop_counting(meta);

@@ -96,12 +96,10 @@ impl Survey {
             state.backup = Some(Arc::new(Inventory::read(backup, tenant).await?));
         }
         let backup = state.backup.clone();
+        let manifest = checkpoint.as_ref().and_then(|it| it.manifest.as_deref());
         let source = match &backup {
             Some(backup) => backup.index.clone(),
-            None => {
-                let manifest = checkpoint.as_ref().and_then(|it| it.manifest.as_deref()).cloned();
-                Index::read(store, tenant, manifest).await?
-            }
+            None => Index::read(store, tenant, manifest.map(|it| target.index.rename(it))).await?,
         };
         let erasures = Erasures::read(context, checkpoint.map(|it| it.taken_unix_nano)).await?;
         let problems = erasures.problems.clone();
@@ -306,9 +304,8 @@ async fn check_target(
         let id = block.meta.id;
         if is_published(block.serial) && is_asked(context, id) && context.is_in_window(&block.meta)
         {
-            reads.push(
-                read_meta(&*context.store, &context.tenant, id).map(move |it| (id, it)).boxed(),
-            );
+            let read = read_meta(&*context.store, &context.tenant, id);
+            reads.push(read.map(move |it| (id, it)).boxed());
         }
     }
     let mut results = stream::iter(reads).buffered(BLOCKS_AT_ONCE);

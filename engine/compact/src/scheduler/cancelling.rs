@@ -12,7 +12,7 @@ use skein_catalog::{
 };
 use skein_spans::BlockId;
 
-use super::{catalog::TenantCatalog, erasure::Erasure, pass::Pass, repair::repair_checkpoint};
+use super::{catalog::TenantCatalog, erasure::Erasure, pass::Pass, repair, replicas};
 use crate::restore::{Restore, RestoreOptions};
 
 /// Whether a request can be cancelled.
@@ -145,7 +145,17 @@ pub(super) async fn roll_back(
     let (store, clock) = (pass.parts.store.clone(), pass.parts.clock.clone());
     let (tenant, settings) = (pass.id.clone(), pass.settings.clone());
     let restore = Restore::new(store, None, clock, tenant, settings, RestoreOptions::default());
-    let repaired = repair_checkpoint(pass, &catalog.replicas, (*checkpoint).clone()).await?;
+    // No repair of the manifest covers the segments that only the checkpoint names.
+    let (mut repaired, current) = ((*checkpoint).clone(), Checkpoint::of(&pass.view(), pass.now()));
+    for segment in repaired.manifest.iter_mut().flat_map(|it| &mut Arc::make_mut(it).segments) {
+        if catalog.replicas.has_segment(segment.id)
+            && !current.needs_segment(segment.id)
+            && !replicas::is_sound(pass, segment).await.unwrap_or(false)
+            && let Some(copy) = repair::restore_segment(pass, &catalog.replicas, segment).await?
+        {
+            *segment = Arc::new(copy);
+        }
+    }
     catalog.manifests.doubt();
     let report = restore.rolling_back_to(Arc::new(repaired)).apply().await?;
     let reconciliation = catalog.reconcile(pass).await?;

@@ -15,7 +15,6 @@ use object_store::UpdateVersion;
 use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
     accounting::shortfall,
-    checkpoint::Checkpoint,
     manifest::{IndexSegment, Manifest, manifest_path},
     poll::Reconciliation,
     ranges::Ranges,
@@ -108,26 +107,6 @@ pub(super) async fn repair_manifest(
     Ok(true)
 }
 
-/// Restores the corrupt segments of a checkpoint that the manifest no longer has, for example because
-/// its repair has given them new ids. A rollback would lose their counts. Errors: those of the store.
-pub(super) async fn repair_checkpoint(
-    pass: &Pass<'_>,
-    replicas: &Replicas,
-    mut checkpoint: Checkpoint,
-) -> Result<Checkpoint> {
-    let now = Checkpoint::of(&pass.view(), pass.now());
-    for segment in checkpoint.manifest.iter_mut().flat_map(|it| &mut Arc::make_mut(it).segments) {
-        if replicas.has_segment(segment.id)
-            && !now.needs_segment(segment.id)
-            && !is_sound(pass, segment).await.unwrap_or(false)
-            && let Some(restored) = restore_segment(pass, replicas, segment).await?
-        {
-            *segment = Arc::new(restored);
-        }
-    }
-    Ok(checkpoint)
-}
-
 /// Returns 0 unless `manifest` is an old copy. Then its blocks may have moved into these patches by
 /// way of others that are deleted, so that no successor names them.
 fn spans_in_later_patches(pass: &Pass<'_>, manifest: &Manifest) -> u64 {
@@ -162,7 +141,7 @@ async fn restore_manifest(
 
 /// Copies a corrupt segment to a new id, so that no cache serves the old bytes. Returns None if
 /// its blocks must be indexed again. A reconciliation finds the objects that no manifest names.
-async fn restore_segment(
+pub(super) async fn restore_segment(
     pass: &Pass<'_>,
     replicas: &Replicas,
     segment: &IndexSegment,

@@ -1,7 +1,11 @@
 //! Scripts in which something is restored or cancelled.
 
-use skein_catalog::restore_lock::{self, Journal};
+use skein_catalog::{
+    restore_lock::{self, Journal},
+    segment::segment_path,
+};
 use skein_compact::restore::Undo;
+use skein_spans::BlockId;
 
 use super::{KEEPING_ERRORS, Script, send_new_user, take};
 use crate::{
@@ -205,6 +209,32 @@ pub(super) fn back_up_before_rollback(world: &mut Simulation, script: Script) {
     take(world, &[ReplaceStore(how), Pass(Nanos(HOUR)), Index]);
     assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
     assert_eq!(world.reached.contains_key(&Situation::RequestUndone), has_replicas);
+}
+
+pub(super) fn repair_in_grace_period(world: &mut Simulation) {
+    use Step::*;
+    let day = [Send(Traffic::Errors), Send(Traffic::NoErrors), PassRetention];
+    take(world, &day);
+    world.take(Pass(Nanos(8 * DAY)));
+    take(world, &day);
+    let wrong = Policy { errors: Some(9 * DAY), ..KEEPING_ERRORS };
+    let counting = |world: &Simulation| -> Vec<BlockId> {
+        let segments = world.manifest().unwrap().segments;
+        segments.iter().filter(|it| it.counts_downsampled()).map(|it| it.id).collect()
+    };
+    let before = counting(world);
+    take(world, &[Mistake(wrong), Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
+    let left = counting(world);
+    assert!(!left.is_empty() && left.len() < before.len(), "{left:?} of {before:?}");
+    let path = segment_path(&world.tenant().id, left[0]);
+    world.kill(0);
+    world.bucket.state().objects.remove(path.as_ref());
+    world.restart(0);
+    world.request_indexing();
+    world.pass(10 * MINUTE);
+    assert!(counting(world)[0] != left[0], "the segment is not repaired");
+    take(world, &[UndoMistake, Index]);
+    assert_eq!(counting(world).len(), before.len());
 }
 
 pub(super) fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
