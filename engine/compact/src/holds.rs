@@ -4,7 +4,7 @@
 //! | hold | holds back | ends |
 //! |---|---|---|
 //! | a [restore](skein_catalog::restore_hold) | everything | with the restore, or a day after its interruption |
-//! | a request that can be cancelled | retention | when it is final, or at [`Holds::cancellable_until_unix_nano`] |
+//! | a request that can be cancelled | retention | when it is final or rolled back, or at [`Holds::cancellable_until_unix_nano`] |
 //! | a [grace period](crate::grace) | removals | after a day. It undoes retention, so retention continues |
 //!
 //! On a nearly full disk, retention and removals do not wait, since ingestion would stop.

@@ -124,6 +124,8 @@ pub enum Script {
     CopyWithReplicasBeforeRollback,
     /// Wrong settings expire one downsampled day. The segment of another is lost and repaired before the restore.
     RepairInGracePeriod,
+    /// The rollback of a cancelled deletion fails until its hold has ended and a day is downsampled.
+    DownsampledBeforeRollback,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -156,7 +158,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 62] = [
+    pub const ALL: [Self; 63] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -205,6 +207,7 @@ impl Script {
         Self::RestoreBeforeRollback,
         Self::CopyWithReplicasBeforeRollback,
         Self::RepairInGracePeriod,
+        Self::DownsampledBeforeRollback,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -564,6 +567,7 @@ impl Script {
             | Self::RestoreBeforeRollback
             | Self::CopyWithReplicasBeforeRollback => undo::back_up_before_rollback(world, self),
             Self::RepairInGracePeriod => undo::repair_in_grace_period(world),
+            Self::DownsampledBeforeRollback => undo::downsample_before_rollback(world),
             Self::FailingReplicas => faults::fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => {
                 undo::cancel_after_replaced_patch(world, false)

@@ -68,14 +68,14 @@ pub(super) async fn follow_decision(
     Ok(())
 }
 
-/// Returns true if a restore has brought back exact counts that a rollback to `old` would drop, and no
-/// request has changed the restored manifest. A rebuilt manifest does not show the work of a mask.
+/// Returns true if a restore, which begins a new epoch, has added exact counts that a rollback to `old` would
+/// drop, and no request has changed the restored manifest. A rebuilt manifest does not show a mask's work.
 fn is_outdated(old: &Checkpoint, now: &Checkpoint, request: &Deletion) -> bool {
     let (old, Some(new)) = (old.manifest.as_deref(), now.manifest.as_deref()) else { return false };
     (request.action == Action::Delete || request.receipt.replaced_blocks.is_empty())
         && new.purges.iter().all(|purge| purge.changed_unix_nano == 0)
         && !new.counts_missing_in(old).is_empty()
-        && old.is_none_or(|old| old.counts_missing_in(Some(new)).is_empty())
+        && old.is_none_or(|it| it.epoch != new.epoch && it.counts_missing_in(Some(new)).is_empty())
 }
 
 /// Returns the stored checkpoint of a request. Stores `now` if no job has changed anything yet.

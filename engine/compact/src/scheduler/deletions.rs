@@ -10,6 +10,7 @@ use skein_catalog::{
     checkpoint::Checkpoint,
     deletions::{self, finish_if_undone, open_path, read_open},
     markers::{Markers, delete_deletion_marker, write_deletion_marker},
+    restore_hold::HOLD_TIME,
 };
 use skein_spans::BlockId;
 use skein_store::corruption;
@@ -75,7 +76,9 @@ impl Deletions {
         }
         let unknown = (self.has_new || !self.unread.is_empty()).then_some(now);
         *since = taken.chain(unknown).min().map(|oldest| oldest.min(since.unwrap_or(now)));
-        let longest = nanos(pass.deletion_wait()).saturating_mul(2);
+        let is_undoing = self.erasures.values().any(|it| matches!(it.window, Window::Cancelled(_)));
+        let shortest = if is_undoing { nanos(HOLD_TIME) } else { 0 };
+        let longest = nanos(pass.deletion_wait()).saturating_mul(2).max(shortest);
         pass.holds.lock().cancellable_until_unix_nano = since.map(|it| it.saturating_add(longest));
     }
 

@@ -237,6 +237,28 @@ pub(super) fn repair_in_grace_period(world: &mut Simulation) {
     assert_eq!(counting(world).len(), before.len());
 }
 
+pub(super) fn downsample_before_rollback(world: &mut Simulation) {
+    use Step::*;
+    let is_downsampled = |world: &Simulation| world.manifest().unwrap().counts_downsampled();
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index]);
+    world.take(Pass(Nanos(2 * DAY - 30 * MINUTE)));
+    send_new_user(world);
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    world.take(erase);
+    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @deletions/open/"));
+    take(world, &[Pass(Nanos(MINUTE)), Cancel]);
+    take(world, &[Pass(Nanos(2 * HOUR)); 4]);
+    assert!(!is_downsampled(world), "the rollback does not hold retention back");
+    take(world, &[Pass(Nanos(2 * HOUR)); 12]);
+    assert!(is_downsampled(world) && world.tenant().open[0].is_cancelled);
+    world.kill(0);
+    world.bucket.state().failing_requests = None;
+    world.restart(0);
+    take(world, &[Pass(Nanos(2 * HOUR)); 4]);
+    take(world, &[Index, PassRetention]);
+    assert!(world.tenant().open.is_empty() && is_downsampled(world));
+}
+
 pub(super) fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool) {
     use Step::*;
     world.send(Traffic::Errors);
