@@ -126,6 +126,8 @@ pub enum Script {
     RepairInGracePeriod,
     /// The rollback of a cancelled deletion fails until its hold has ended and a day is downsampled.
     DownsampledBeforeRollback,
+    /// An oversized trace with resent spans is masked after a clock jump, which keeps the mask open for days.
+    OversizedTraceInLongMask,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -158,7 +160,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 64] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -208,6 +210,7 @@ impl Script {
         Self::CopyWithReplicasBeforeRollback,
         Self::RepairInGracePeriod,
         Self::DownsampledBeforeRollback,
+        Self::OversizedTraceInLongMask,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -568,6 +571,7 @@ impl Script {
             | Self::CopyWithReplicasBeforeRollback => undo::back_up_before_rollback(world, self),
             Self::RepairInGracePeriod => undo::repair_in_grace_period(world),
             Self::DownsampledBeforeRollback => undo::downsample_before_rollback(world),
+            Self::OversizedTraceInLongMask => erasures::keep_mask_of_oversized_trace_open(world),
             Self::FailingReplicas => faults::fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => {
                 undo::cancel_after_replaced_patch(world, false)

@@ -96,6 +96,24 @@ pub(super) fn resend_to_masked_oversized_trace(world: &mut Simulation) {
     assert!(world.manifest().unwrap().split.iter().any(|it| it.distinct_spans.is_some()));
 }
 
+pub(super) fn keep_mask_of_oversized_trace_open(world: &mut Simulation) {
+    use Step::*;
+    world.merges = false;
+    world.write_overrides();
+    world.settings.compaction.max_compaction_spans = SMALL_PATCH_SPANS;
+    take(world, &[Grow; 5]);
+    world.take(ClockJump);
+    take(world, &[Grow; 3]);
+    let id = world.subject.unwrap();
+    world.resend_from(id, world.tenant().traces[&id].spans.len() - 2);
+    let mask = Erasure { is_mask: true, is_by_query: false, is_of_subject: true };
+    take(world, &[Erase(mask), Index]);
+    take(world, &[Pass(Nanos(2 * HOUR)); 3]);
+    assert!(!world.tenant().open.is_empty());
+    assert!(world.manifest().unwrap().split.iter().any(|it| it.distinct_spans.is_some()));
+    world.take(Recover);
+}
+
 pub(super) fn erase_beside_partly_deleted_block(world: &mut Simulation) {
     use Step::*;
     world.bucket.state().failing_requests =

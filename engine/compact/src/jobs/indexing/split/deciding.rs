@@ -152,33 +152,33 @@ impl Deciding<'_> {
         trace = self.extended(trace, &pieces, doubt);
         trace.is_deduplicated &= pieces.is_empty() && doubt.is_none();
         let is_oversized = trace.distinct_spans.is_some() || self.is_oversized(&pieces);
-        let is_checked = trace.distinct_spans.is_some()
-            && pieces.iter().all(|it| self.holders[it.holder].serial.is_some());
+        let is_indexed = |it: &Piece| self.holders[it.holder].serial.is_some();
+        let is_checked = trace.distinct_spans.is_some() && pieces.iter().all(is_indexed);
         // A span differs from its masked copy until it is masked too.
-        let awaits_mask = is_oversized && !is_checked && self.indexing.deletions.masks(trace.id);
-        if doubt.is_some() || self.holders.new_stage_nanos() > 0 || awaits_mask {
+        let IndexJob { deletions, manifest, .. } = self.indexing;
+        let segment = |it: &Piece| manifest.segment_of(self.holders[it.holder].serial?);
+        let is_masked = |it| segment(it).is_some_and(|it| deletions.have_purged(it));
+        let awaits_mask = !is_checked && deletions.masks(trace.id) && !pieces.iter().all(is_masked);
+        if doubt.is_some() || self.holders.new_stage_nanos() > 0 || is_oversized && awaits_mask {
             // Duplicates cannot be removed now, so queries must look for them in all blocks.
             trace.distinct_spans = trace.distinct_spans.filter(|_| pieces.is_empty());
+            // The next attempt must precede downsampling, even if a wrong clock has dated a piece.
+            trace.arrived_unix_nano = trace.arrived_unix_nano.min(self.now_unix_nano);
         } else if is_oversized {
-            let before = trace.distinct_spans;
+            let (before, known_bytes) = (trace.distinct_spans, trace.large_bytes.unwrap_or(0));
             self.finder.mark(self.holders, &mut pieces, before.is_some()).await?;
-            let new = pieces
-                .iter()
-                .filter(|it| before.is_none() || self.holders[it.holder].serial.is_none());
-            let large_bytes = before.and(trace.large_bytes).unwrap_or(0)
-                + new
-                    .clone()
-                    .map(|it| it.large_bytes * it.distinct_spans() / it.spans().max(1))
-                    .sum::<u64>();
+            let (mut spans, mut large_bytes) = before.map_or((0, 0), |it| (it, known_bytes));
+            for piece in pieces.iter().filter(|it| before.is_none() || !is_indexed(it)) {
+                spans += piece.distinct_spans();
+                large_bytes += piece.large_bytes * piece.distinct_spans() / piece.spans().max(1);
+            }
             trace.large_bytes = (large_bytes > 0).then_some(large_bytes);
-            let spans = before.unwrap_or(0) + new.map(Piece::distinct_spans).sum::<u64>();
             if spans.checked_ilog2() > before.and_then(u64::checked_ilog2) {
                 tracing::warn!(tenant = %self.indexing.tenant, trace_id = %format!("{:032x}", trace.id), spans, large_bytes, "a trace is oversized, and stays split across blocks; look for a leaked trace context in the services that send it");
             }
             trace.distinct_spans = Some(spans);
-            found.traces.extend(
-                pieces.into_iter().filter(|it| !it.duplicates.is_empty()).map(|it| vec![it]),
-            );
+            pieces.retain(|it| !it.duplicates.is_empty());
+            found.traces.extend(pieces.into_iter().map(|it| vec![it]));
         } else if pieces.len() > 1 {
             self.finder.drop_settled(self.holders, &mut pieces).await?;
             trace.is_deduplicated = !found.unread.meets(&trace.times);
