@@ -128,6 +128,8 @@ pub enum Script {
     DownsampledBeforeRollback,
     /// An oversized trace with resent spans is masked after a clock jump, which keeps the mask open for days.
     OversizedTraceInLongMask,
+    /// Wrong settings downsample a block, but a rule keeps all its traces.
+    MistakeDropsNoSpan,
     /// Segments cannot be replicated: first briefly, while the manifest is lost, and then for good.
     FailingReplicas,
     /// A patch of a downsampled trace is written and replaced while a deletion can be cancelled.
@@ -160,7 +162,7 @@ pub enum Script {
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 64] = [
+    pub const ALL: [Self; 65] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -211,6 +213,7 @@ impl Script {
         Self::RepairInGracePeriod,
         Self::DownsampledBeforeRollback,
         Self::OversizedTraceInLongMask,
+        Self::MistakeDropsNoSpan,
         Self::FailingReplicas,
         Self::ReplacedPatchBeforeCancellation,
         Self::ReplacedPatchBeforeCancelledMask,
@@ -572,6 +575,13 @@ impl Script {
             Self::RepairInGracePeriod => undo::repair_in_grace_period(world),
             Self::DownsampledBeforeRollback => undo::downsample_before_rollback(world),
             Self::OversizedTraceInLongMask => erasures::keep_mask_of_oversized_trace_open(world),
+            Self::MistakeDropsNoSpan => {
+                let wrong = Policy { retention: HOUR, ..KEEPING_ERRORS };
+                take(world, &[Send(Traffic::Errors), Index, Mistake(wrong), hours(3), hours(3)]);
+                assert!(world.manifest().unwrap().counts_downsampled());
+                take(world, &[UndoMistake, Index]);
+                assert!(!world.manifest().unwrap().counts_downsampled());
+            }
             Self::FailingReplicas => faults::fail_replicas(world),
             Self::ReplacedPatchBeforeCancellation => {
                 undo::cancel_after_replaced_patch(world, false)

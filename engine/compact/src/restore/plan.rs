@@ -62,8 +62,8 @@ pub(super) async fn plan(context: &Context, state: &mut State) -> Result<Plan> {
     let is_all_outdated = report.outdated_blocks > 0 && report.blocks + state.done.blocks == 0;
     if !must_roll_back && may_roll_back(context, &survey) {
         // Only a checkpoint is certain to have all blocks, so a backup needs a better reason.
-        let is_better =
-            report.estimated_segments > 0 || context.backup.is_none() && changes.needs_lock;
+        let is_better = report.estimated_segments > 0
+            || context.backup.is_none() && (changes.needs_lock || is_premature(context, &survey));
         if is_better || gained_segments(context, &survey, &survey.source) > 0 {
             let Draft { changes: rollback, report: facts, .. } =
                 Planner::new(context, verdicts, &survey).run(true).await?;
@@ -105,15 +105,12 @@ fn early(context: &Context, append: &Changes, rollback: &Changes) -> Vec<Additio
     let shared: BTreeSet<BlockId> =
         additions.iter().filter(is_whole).map(|it| it.meta.id).collect();
     let newest = additions.iter().map(|it| it.meta.created_unix_nano).max().unwrap_or_default();
+    let retention = context.settings.block_retention;
     let is_early = |Addition { meta, .. }: &&Addition| {
         !append.needs_lock
             && shared.contains(&meta.id)
             && newest.saturating_sub(meta.created_unix_nano) <= EARLY_NANOS
-            && !has_outlived(
-                meta.created_unix_nano,
-                context.settings.block_retention,
-                context.now(),
-            )
+            && !has_outlived(meta.created_unix_nano, retention, context.now())
             && meta.downsampled.is_none()
             && rollback.index.origins_of(meta).is_empty()
     };
@@ -147,6 +144,13 @@ fn may_roll_back(context: &Context, survey: &Survey) -> bool {
     })
 }
 
+/// Returns true if blocks were downsampled too early. Even if they have all spans, metrics report gaps.
+fn is_premature(context: &Context, Survey { target, source, .. }: &Survey) -> bool {
+    let (own, retention) = (target.index.manifest.iter(), context.settings.block_retention);
+    let mut newer = own.flat_map(|it| it.counts_missing_in(source.manifest.as_ref()));
+    newer.any(|it| !has_outlived(it.last_arrival_unix_nano, retention, context.now()))
+}
+
 fn sound_manifest(index: &Index) -> Option<Manifest> {
     let mut manifest = index.manifest.clone()?;
     manifest.segments.retain(|segment| !index.corrupt.contains(&segment.id));
@@ -155,10 +159,8 @@ fn sound_manifest(index: &Index) -> Option<Manifest> {
 
 /// Returns the number of segments with exact counts that `index` has and the store lacks.
 fn gained_segments(context: &Context, survey: &Survey, index: &Index) -> u64 {
-    let (Some(manifest), own) = (sound_manifest(index), sound_manifest(&survey.target.index))
-    else {
-        return 0;
-    };
+    let Some(manifest) = sound_manifest(index) else { return 0 };
+    let own = sound_manifest(&survey.target.index);
     let longest = context.settings.longest_retention();
     let stays = |segment: &&Arc<IndexSegment>| {
         context.options.ignores_retention

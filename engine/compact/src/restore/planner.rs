@@ -334,10 +334,8 @@ impl<'a> Planner<'a> {
         let order = |meta: &BlockMeta| (meta.stage_nanos(), meta.compaction_level);
         doubtful.sort_by_key(|block| (order(&block.meta), block.meta.id));
         let (total, mut outdated) = (survey.candidates.len() as u64, Vec::new());
-        let opened = survey
-            .candidates
-            .iter()
-            .filter(|it| !self.known.contains(&it.block.meta.id) && self.needs_comparison(it));
+        let unknown = survey.candidates.iter().filter(|it| !self.known.contains(&it.block.meta.id));
+        let opened = unknown.filter(|it| self.needs_comparison(it));
         let opened: Vec<_> = opened.map(|it| (Side::Source, it.block.meta.clone())).collect();
         let mut upcoming = &opened[..];
         for (done, candidate) in survey.candidates.iter().enumerate() {
