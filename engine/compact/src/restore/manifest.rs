@@ -2,11 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skein_catalog::{
-    BlockMeta,
-    manifest::{IndexSegment, Manifest},
-    ranges::Ranges,
-};
+use skein_catalog::{BlockMeta, manifest::IndexSegment, ranges::Ranges};
 use skein_spans::BlockId;
 
 use super::inventory::Index;
@@ -14,19 +10,6 @@ use super::inventory::Index;
 impl Index {
     pub(super) fn segments(&self) -> &[Arc<IndexSegment>] {
         self.manifest.as_ref().map_or(&[][..], |manifest| &manifest.segments)
-    }
-
-    /// Returns `old` with the ids that repairs have given to its segments since. Sections have checksums.
-    pub(super) fn rename(&self, old: &Manifest) -> Manifest {
-        let content = |it: &IndexSegment| {
-            (it.blocks, it.hidden, it.rollup, it.names, it.values, it.tables.clone())
-        };
-        let mut renamed = old.clone();
-        for own in self.segments() {
-            let same = |it: &IndexSegment| it.serials == own.serials && content(it) == content(own);
-            renamed.change_segments(same, |it| it.id = own.id);
-        }
-        renamed
     }
 
     fn change_segments(

@@ -96,10 +96,10 @@ impl Survey {
             state.backup = Some(Arc::new(Inventory::read(backup, tenant).await?));
         }
         let backup = state.backup.clone();
-        let manifest = checkpoint.as_ref().and_then(|it| it.manifest.as_deref());
+        let manifest = checkpoint.as_ref().and_then(|it| it.repaired_like(target.index.segments()));
         let source = match &backup {
             Some(backup) => backup.index.clone(),
-            None => Index::read(store, tenant, manifest.map(|it| target.index.rename(it))).await?,
+            None => Index::read(store, tenant, manifest).await?,
         };
         let erasures = Erasures::read(context, checkpoint.map(|it| it.taken_unix_nano)).await?;
         let problems = erasures.problems.clone();
