@@ -75,7 +75,7 @@ pub(super) struct Facts {
     pub(super) listed_manifest: Option<(BlockId, String)>,
     /// True if the manifest in the view is [provisional](crate::manifest::Manifest::provisional).
     pub(super) is_provisional: bool,
-    /// True if the last refresh has found downsampled blocks.
+    /// True if the last refresh has found downsampled blocks, or counts of them.
     pub(super) is_downsampled: bool,
     /// How often queries have asked for a reconciliation, and how many of these wishes were fulfilled.
     pub(super) doubts: u64,

@@ -15,7 +15,11 @@ use skein_base::{
 };
 use skein_spans::BlockId;
 
-use super::{Poller, Reconciliation, age::TenantState, folders::Remembered};
+use super::{
+    Poller, Reconciliation,
+    age::{Facts, TenantState},
+    folders::Remembered,
+};
 use crate::{
     TenantBlocks, index,
     listing::Listing,
@@ -67,7 +71,7 @@ pub(super) struct Refresh<'a> {
     /// The view when the refresh began.
     pub(super) before: &'a TenantBlocks,
     pub(super) remembered: &'a mut Remembered,
-    /// The next values of the [`Facts`](super::age::Facts) with these names.
+    /// The next values of the [`Facts`] with these names.
     pub(super) unmarked: HashSet<BlockId>,
     pub(super) unreadable: HashMap<BlockId, u64>,
     /// True if the manifest may be older than a finished deletion, so that its blocks are screened too.
@@ -207,7 +211,7 @@ impl Poller {
         // No query needs an obsolete block.
         view.corrupt_metas.retain(|id| !view.unread_marks.contains(id));
 
-        // Only a tenant with downsampled blocks can have a replica, so the others save its request.
+        // Only a downsampled tenant can have a replica, so later refreshes of the others save its request.
         let is_downsampled =
             view.manifest.as_ref().is_some_and(|manifest| manifest.counts_downsampled())
                 || view.blocklist.live().iter().any(|block| block.downsampled.is_some());
@@ -287,10 +291,13 @@ impl Poller {
         Ok((markers, manifest?))
     }
 
-    /// Reads the manifest. If a tenant with downsampled blocks has no sound one, reads its replica.
+    /// Reads the manifest. If there is no sound one, reads its replica, unless the tenant is known to have
+    /// none. The blocks cannot tell that, since only counts may be left of a downsampled day.
     pub(super) async fn read_manifest(&self, tenant: &TenantId) -> Result<StoredManifest> {
         let stored = self.read_manifest_at(manifest_path(tenant)).await?;
-        if stored.manifest().is_some() || !self.tenant(tenant).facts.lock().is_downsampled {
+        let is_plain = |facts: &Facts| facts.refreshed.is_some() && !facts.is_downsampled;
+        let is_absent = matches!(stored, StoredManifest::Missing);
+        if stored.manifest().is_some() || is_absent && is_plain(&self.tenant(tenant).facts.lock()) {
             return Ok(stored);
         }
         Ok(match self.read_manifest_at(manifest_replica_path(tenant)).await? {

@@ -110,11 +110,12 @@ async fn a_second_poll_reads_only_new_metas() {
     poller.poll_once().await.unwrap();
     let version = poller.catalog.snapshot(&tenant()).version;
     // Each poll asks for the manifest, and lists tenants, markers, the folder and the deletions. The
-    // unreadable meta is read a second time, to find out whether it is one of ours.
-    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (6, 4));
+    // unreadable meta is read a second time, to find out whether it is one of ours. Only the first
+    // poll asks for the replica of the manifest.
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (7, 4));
 
     poller.poll_once().await.unwrap();
-    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (7, 8));
+    assert_eq!((metrics.requests("GET"), metrics.requests("LIST")), (8, 8));
     assert_eq!(
         poller.catalog.snapshot(&tenant()).version,
         version,
@@ -126,7 +127,7 @@ async fn a_second_poll_reads_only_new_metas() {
     mark_compacted(&*store, &block(1, 0, 10)).await.unwrap();
     store.delete(&object_path(&tenant(), id(2), META_NAME)).await.unwrap();
     poller.poll_once().await.unwrap();
-    assert_eq!((metrics.requests("GET"), live(&poller)), (9, vec![id(3), id(4)]));
+    assert_eq!((metrics.requests("GET"), live(&poller)), (10, vec![id(3), id(4)]));
 }
 
 /// Returns the poller of a process that starts on `store`.
