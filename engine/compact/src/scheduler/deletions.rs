@@ -36,8 +36,8 @@ pub(super) struct Deletions {
     unread: BTreeMap<BlockId, u64>,
     /// True from seeing the marker of a new request until the requests are read.
     has_new: bool,
-    /// The time since which there has always been a request that can be cancelled.
-    cancellable_since_unix_nano: Option<u64>,
+    /// Since when there has always been a request that can be cancelled. True until one has a checkpoint.
+    cancellable_since: Option<(bool, u64)>,
 }
 
 impl Deletions {
@@ -62,24 +62,25 @@ impl Deletions {
     }
 
     /// Updates the hold of the requests that can be cancelled. One request usually ends its hold after
-    /// the deletion wait, and a series of them gets twice that time.
+    /// the deletion wait, and a series of them gets twice that time from its first checkpoint.
     pub(super) fn hold_retention(&mut self, pass: &Pass<'_>, markers: Option<&Markers>) {
-        let (now, since) = (pass.now(), &mut self.cancellable_since_unix_nano);
+        let (now, since) = (pass.now(), &mut self.cancellable_since);
         let taken = self.erasures.values().filter_map(|it| match &it.window {
-            Window::Unknown => Some(now),
-            Window::Open(it) | Window::Cancelled(it) => Some(it.taken_unix_nano.min(now)),
+            Window::Unknown => Some((true, now)),
+            Window::Open(it) | Window::Cancelled(it) => Some((false, it.taken_unix_nano.min(now))),
             Window::Closed => None,
         });
         // After a restart, a request that is not read yet may already have a checkpoint.
         if let Some(markers) = markers {
             self.has_new = markers.deletions.iter().any(|id| !self.erasures.contains_key(id));
         }
-        let unknown = (self.has_new || !self.unread.is_empty()).then_some(now);
-        *since = taken.chain(unknown).min().map(|oldest| oldest.min(since.unwrap_or(now)));
+        let unknown = (self.has_new || !self.unread.is_empty()).then_some((true, now));
+        *since = taken.chain(unknown).min().map(|oldest| oldest.min(since.unwrap_or(oldest)));
         let is_undoing = self.erasures.values().any(|it| matches!(it.window, Window::Cancelled(_)));
         let shortest = if is_undoing { nanos(HOLD_TIME) } else { 0 };
         let longest = nanos(pass.deletion_wait()).saturating_mul(2).max(shortest);
-        pass.holds.lock().cancellable_until_unix_nano = since.map(|it| it.saturating_add(longest));
+        let until = since.map(|(_, since)| since.saturating_add(longest));
+        pass.holds.lock().cancellable_until_unix_nano = until;
     }
 
     /// Returns true if a deletion waits for the indexing job or the rewrite of this block.
