@@ -8,13 +8,13 @@ use std::sync::Arc;
 use skein_base::error::Result;
 use skein_catalog::{
     kept::{self, Kept},
-    lookback::holders_of_hashes,
+    lookback::{self, holders_of_hashes},
     manifest::{IndexSegment, Manifest},
     ranges::Ranges,
     segment::{IndexedBlock, trace_hash},
 };
 
-use super::{pass::Pass, stages::blocks_among};
+use super::{pass::Pass, stages};
 
 /// The list as it was last read, and the indexed blocks that it concerns.
 #[derive(Debug, Default)]
@@ -78,8 +78,7 @@ impl KeptTraces {
         Ok(list)
     }
 
-    /// Returns those of the `expired` blocks that have no kept trace, and records the others as
-    /// ending.
+    /// Returns those of the `expired` blocks that have no kept trace, and records the others as ending.
     pub(super) async fn without_kept(
         &mut self,
         pass: &Pass<'_>,
@@ -111,18 +110,15 @@ impl KeptTraces {
             self.read(pass).await?;
         }
         self.is_read_due = false;
-        let list = self.list.clone().filter(|list| !list.released.is_empty());
-        let (Some(list), Some(manifest)) = (list, &manifest) else { return Ok(()) };
-        let released = match self.released.clone() {
-            Some(released) => released,
-            None => {
-                let hashes: Vec<u64> = list.released.iter().copied().map(trace_hash).collect();
-                holders(pass, manifest, has_kept, &hashes).await?
-            }
-        };
-        let is_done = segments.iter().all(|segment| blocks_among(segment, &released) == 0);
-        self.released = Some(released);
-        if is_done {
+        let (Some(list), Some(manifest)) = (self.list.clone(), &manifest) else { return Ok(()) };
+        if self.released.is_none() {
+            let hashes: Vec<u64> = list.released.iter().copied().map(trace_hash).collect();
+            let named = holders(pass, manifest, has_kept, &hashes).await?;
+            self.released = Some(named.with(&with_unlisted(pass, manifest, &list).await?));
+        }
+        let released = self.released.clone().unwrap_or_default();
+        let is_done = segments.iter().all(|segment| stages::blocks_among(segment, &released) == 0);
+        if is_done && !list.released.is_empty() {
             kept::forget_released(pass.store, pass.id, list.version).await?;
             self.list = Some(Arc::new(Kept { released: Vec::new(), ..(*list).clone() }));
         }
@@ -130,8 +126,21 @@ impl KeptTraces {
     }
 }
 
-/// Returns the serials of the blocks that may have one of the traces, in the segments that are
-/// meant.
+/// Returns the serials of the segments in the last stage that have more traces than `list` keeps in them.
+/// A restore may bring such a block back. A lost list and an archived segment prove nothing.
+async fn with_unlisted(pass: &Pass<'_>, manifest: &Manifest, list: &Kept) -> Result<Ranges> {
+    let mut asked = manifest.segments.clone();
+    asked.retain(|it| stages::has_only_kept(it) && list.version != Default::default());
+    let hashes: Vec<u64> = list.running(pass.now()).map(|it| trace_hash(it.id)).collect();
+    let kept = lookback::holders(&pass.segments(), pass.id, &asked, &hashes).await?;
+    asked.retain(|segment| {
+        let own = kept.found.iter().filter(|it| segment.serials.contains(it.serial)).count();
+        segment.totals.traces > own as u64 && kept.unreadable.iter().all(|it| it.0.id != segment.id)
+    });
+    Ok(asked.iter().fold(Ranges::default(), |all, it| all.with(&it.serials)))
+}
+
+/// Returns the serials of the blocks that may have one of the traces, in the segments that are meant.
 async fn holders(
     pass: &Pass<'_>,
     manifest: &Manifest,

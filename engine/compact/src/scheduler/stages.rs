@@ -322,24 +322,23 @@ mod tests {
         assert_eq!(at(7 * DAY, 31 * DAY), None, "it expires");
     }
 
+    /// Returns the stage and the number of blocks of each job that is due if block 2 has hidden rows.
+    fn rewrites(manifest: &Manifest, now_unix_nano: u64) -> Vec<(u64, usize)> {
+        let (settings, ending, stale) = (&settings(0), &Ranges::default(), &Ranges::of([2]));
+        let aging = Aging { manifest, settings, now_unix_nano, ending, released: ending, stale };
+        aging.downsamplings().iter().map(|it| (it.stage_nanos, it.blocks)).collect()
+    }
+
     #[test]
     fn hidden_rows_are_dropped_also_from_a_block_that_waits_to_expire() {
         let segments = vec![Arc::new(segment(7 * DAY, None))];
-        let (manifest, settings) = (&Manifest { segments, ..Manifest::empty() }, &settings(0));
-        let (none, stale) = (&Ranges::default(), &Ranges::of([2]));
-        for now_unix_nano in [29 * DAY, 31 * DAY] {
-            let aging =
-                Aging { manifest, settings, now_unix_nano, ending: none, released: none, stale };
-            let due = aging.downsamplings();
-            let due: Vec<_> = due.iter().map(|it| (it.stage_nanos, it.blocks)).collect();
-            assert_eq!(due, [(7 * DAY, 1)]);
-        }
+        let manifest = &Manifest { segments, ..Manifest::empty() };
+        assert_eq!([29 * DAY, 31 * DAY].map(|now| rewrites(manifest, now)), [[(7 * DAY, 1)]; 2]);
     }
 
     #[test]
     fn hidden_rows_are_dropped_from_a_full_block_that_is_past_all_rules() {
-        let (none, stale) = (&Ranges::default(), &Ranges::of([2]));
-        let hider = IndexSegment { hides: stale.clone(), ..IndexSegment::default() };
+        let hider = IndexSegment { hides: Ranges::of([2]), ..IndexSegment::default() };
         let segments = vec![Arc::new(segment(0, None)), Arc::new(hider)];
         let (manifest, settings) = (&Manifest { segments, ..Manifest::empty() }, &settings(0));
         let hiders = |now: u64| old_hiders(manifest, settings, now).1.len();
@@ -348,11 +347,7 @@ mod tests {
         let now_unix_nano = 31 * DAY;
         let without_rules = CompactionSettings { keep: Vec::new(), ..settings.clone() };
         assert!(old_hiders(manifest, &without_rules, now_unix_nano).1.is_empty());
-        let aging =
-            Aging { manifest, settings, now_unix_nano, ending: none, released: none, stale };
-        let due = aging.downsamplings();
-        let due: Vec<_> = due.iter().map(|it| (it.stage_nanos, it.blocks)).collect();
-        assert_eq!(due, [(3 * DAY, 4)]);
+        assert_eq!(rewrites(manifest, now_unix_nano), [(3 * DAY, 4)]);
     }
 
     #[test]
