@@ -38,7 +38,7 @@ pub(super) struct Downsampling {
     stage_nanos: u64,
     selection: Arc<Selection>,
     /// The traces that stay whatever the rules say. None if there are rules.
-    only: Option<HashSet<u128>>,
+    pub(super) only: Option<HashSet<u128>>,
     /// See [`Downsampled::has_gaps`](skein_catalog::meta::Downsampled::has_gaps).
     pub(super) has_gaps: bool,
     /// True if a rule keeps every trace.

@@ -46,6 +46,7 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{Blocks, DeletionVectors, IndexSegments, IndexedBlock, SegmentWriter},
 };
+use skein_source::indexed::downsampled_seconds;
 use skein_spans::BlockId;
 
 use self::{
@@ -345,7 +346,12 @@ impl IndexJob<'_> {
         // The corrections for indexed rows have the names of their spans.
         clean_of.retain(|&id| !met.iter().any(|met| met.deletion == id && met.was_indexed));
         // Its corrections and its gaps concern the times of spans that no patch has.
-        let times = inputs().map(|it| &it.times).chain(met.iter().map(|met| &met.times));
+        let mut times: Ranges = inputs().flat_map(|it| it.times.ranges().to_vec()).collect();
+        let arrival = inputs().map(|it| it.meta.created_unix_nano).max().unwrap_or(0);
+        if self.downsampling.as_ref().is_some_and(|it| it.only.is_some()) {
+            // Kept traces may stay for years. A dropped span with a wrong end must not make queries read them.
+            times = downsampled_seconds(&times, arrival);
+        }
         let is_complete = |holder: &Holder| {
             let segment = holder.serial.and_then(|serial| self.manifest.segment_of(serial));
             holder.meta.downsampled.is_none() || segment.is_some_and(|it| it.has_kept_all)
@@ -354,8 +360,8 @@ impl IndexJob<'_> {
             has_kept_all: self.downsampling.as_ref().is_none_or(|it| it.keeps_all)
                 && holders.iter().any(Holder::has_weights)
                 && holders.iter().all(is_complete),
-            last_arrival_unix_nano: inputs().map(|it| it.meta.created_unix_nano).max().unwrap_or(0),
-            times: times.flat_map(|times| times.ranges().to_vec()).collect(),
+            last_arrival_unix_nano: arrival,
+            times: met.iter().fold(times, |all, met| all.with(&met.times)),
             stage_nanos: plan.stage_nanos,
             purged_of: self.deletions.ids(),
             swept_of: clean_of.clone(),
