@@ -179,12 +179,14 @@ pub(super) async fn roll_back(
         obstacles: report.problems,
         ..deletion.receipt
     };
-    deletions::finish(pass.store, pass.id, &deletion).await?;
+    // A failed write may have taken effect, and the traces are back in any case.
+    let finished = deletions::finish(pass.store, pass.id, &deletion).await;
+    pass.parts.catalog.set_deletion(pass.id, Arc::new(deletion.clone()));
+    finished?;
     if let Some(problem) = deletion.receipt.obstacles.first() {
         tracing::error!(tenant = %pass.id, deletion = %deletion.id, %problem, "a deletion was cancelled, but some traces could not be restored");
     } else {
         tracing::info!(tenant = %pass.id, deletion = %deletion.id, "a deletion was cancelled, and its traces were restored");
     }
-    pass.parts.catalog.set_deletion(pass.id, Arc::new(deletion));
     Ok(())
 }

@@ -232,8 +232,9 @@ impl Erasure {
         if deletion.receipt == *stored {
             return Ok(());
         }
-        deletions::update(pass.store, pass.id, deletion).await?;
+        let updated = deletions::update(pass.store, pass.id, deletion).await;
         pass.parts.catalog.set_deletion(pass.id, Arc::new(deletion.clone()));
+        updated?;
         let (tenant, id) = (pass.id, deletion.id);
         match obstacles.first() {
             _ if *state == stored.state => {}
