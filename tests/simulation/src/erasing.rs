@@ -8,9 +8,11 @@ use skein_base::clock::Clock;
 use skein_catalog::{
     deletions::{self, Action, Deletion, Receipt, State},
     kept,
+    manifest::{Manifest, manifest_path},
     ranges::Ranges,
 };
 use skein_spans::BlockId;
+use skein_store::checksum::from_json;
 
 use crate::{
     Situation,
@@ -188,11 +190,16 @@ impl Simulation {
                 // An expiring block looks unindexed until it is marked, so a mask hides its traces for a moment.
                 self.wait_until_quiet();
             }
+            // A mask hides its traces until old blocks are indexed again, which a failing store delays.
+            let is_reindexing = self.bucket.state().failure_percent > 0
+                && request.is_mask
+                && self.stored_manifest_needs_listing();
             let tenant = self.tenant_mut();
             assert!(!tenant.has_had_time(request.requested), "{request:?} never ends: {receipt:?}");
             if request.is_mask && !request.is_cancelled {
                 // A cancellation may bring back old blocks, which are masked again.
-                let is_rewritten = receipt.rewritten_unix_nano.is_some() && !is_undoing;
+                let is_rewritten =
+                    receipt.rewritten_unix_nano.is_some() && !is_undoing && !is_reindexing;
                 request.rewritten = request.rewritten.or(Some(now)).filter(|_| is_rewritten);
                 let is_visible = !request.is_clock_set_back
                     && request.rewritten.is_some_and(|since| now > since + 10 * MINUTE);
@@ -201,6 +208,14 @@ impl Simulation {
             }
             tenant.open.push(request);
         }
+    }
+
+    /// Reads the manifest without a request, so that no random number is drawn.
+    fn stored_manifest_needs_listing(&self) -> bool {
+        let path = manifest_path(&self.tenant().id);
+        let stored = self.bucket.state().objects.get(path.as_ref()).map(|it| it.bytes.clone());
+        stored
+            .is_none_or(|it| from_json::<Manifest>(&path, &it).map_or(true, |it| it.needs_listing))
     }
 
     /// All traces of a cancelled request must be back, unless `problems` name an original that a backup lacked.

@@ -158,11 +158,21 @@ pub enum Script {
     DownsamplingDueBeforeCancellation,
     /// Requests follow each other so closely that one can always be cancelled.
     SeriesOfRequests,
+    /// Downsampling becomes due while the checkpoint of a request cannot be written.
+    LateCheckpoint,
+    /// The manifest is corrupt, and then lost, when only counts are left of the tenant.
+    LostManifestWithOnlyCounts,
+    /// Like `RestoredBlockOfShortenedKeep`, but the block has another kept trace, which was to end first.
+    RestoredBlockOfTwoKeptTraces,
+    /// A kept trace is archived, after a span of its block that ends next year has expired.
+    ArchivedKeptTrace,
+    /// The last write of a rollback takes effect, but is reported as failed.
+    UnansweredEndOfRollback,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 70] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -228,6 +238,11 @@ impl Script {
         Self::AbandonedRestore,
         Self::DownsamplingDueBeforeCancellation,
         Self::SeriesOfRequests,
+        Self::LateCheckpoint,
+        Self::LostManifestWithOnlyCounts,
+        Self::RestoredBlockOfTwoKeptTraces,
+        Self::ArchivedKeptTrace,
+        Self::UnansweredEndOfRollback,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -265,6 +280,11 @@ impl Script {
             Self::AbandonedRestore => undo::hold_by_restore(world, false),
             Self::DownsamplingDueBeforeCancellation => undo::hold_by_requests(world, true),
             Self::SeriesOfRequests => undo::hold_by_requests(world, false),
+            Self::LateCheckpoint => undo::hold_by_late_checkpoint(world),
+            Self::LostManifestWithOnlyCounts => faults::lose_manifest_with_only_counts(world),
+            Self::RestoredBlockOfTwoKeptTraces => undo::restore_block_of_two_kept_traces(world),
+            Self::ArchivedKeptTrace => faults::archive_kept_trace(world),
+            Self::UnansweredEndOfRollback => undo::lose_answer_of_rollback(world),
             Self::MoveWithErasures => {
                 take(
                     world,

@@ -68,6 +68,8 @@ pub struct State {
     pub failure_percent: u64,
     /// Selects requests that always fail.
     pub failing_requests: Option<fn(&str) -> bool>,
+    /// Selects writes that always fail after they have taken effect.
+    pub unanswered_writes: Option<fn(&str) -> bool>,
     /// The process dies at this step of its writes. Each write has two: before and after its effect.
     pub kill_countdown: Option<u64>,
     /// The write at which the process has died.
@@ -97,6 +99,7 @@ impl Bucket {
             objects: Objects::new(),
             failure_percent: 0,
             failing_requests: None,
+            unanswered_writes: None,
             kill_countdown: None,
             fatal_write: None,
             tripwire: None,
@@ -220,6 +223,7 @@ impl Store {
         }
         let percent = if matches!(self.access, Access::Faulty) { state.failure_percent } else { 0 };
         let always_fails = state.failing_requests.is_some_and(|fails| fails(request));
+        let is_unanswered = state.unanswered_writes.is_some_and(|fails| fails(request));
         let random = &mut state.random;
         let delays = [(); 2].map(|()| {
             let is_slow = percent > 0 && random.one_in(100);
@@ -229,7 +233,7 @@ impl Store {
         Fate {
             delays,
             fails_before: always_fails || fails && !is_late,
-            fails_after: fails && is_late,
+            fails_after: is_unanswered || fails && is_late,
         }
     }
 

@@ -1,10 +1,11 @@
-//! Scripts in which a segment is corrupt, archived or without a replica.
+//! Scripts in which a segment or a manifest is corrupt, archived or without a replica.
 
-use skein_catalog::segment::segment_path;
+use skein_catalog::{manifest::manifest_path, segment::segment_path};
 use skein_spans::BlockId;
 
 use super::{KEEPING_ERRORS, take};
 use crate::{
+    Situation,
     checks::Questions,
     corruption::Target,
     model::Policy,
@@ -62,6 +63,33 @@ pub(super) fn corrupt_segment_with_sound_list(world: &mut Simulation) {
     world.tenants[world.focus].spans_mut().for_each(|span| span.is_estimated = true);
     let questions = Questions::draw(&mut world.random, &world.tenants[world.focus], None);
     world.with_check(async |check| check.all(&questions).await).unwrap();
+}
+
+pub(super) fn lose_manifest_with_only_counts(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::NoErrors), Index, PassRetention, Pass(Nanos(DAY))]);
+    // Downsampling has left an empty block.
+    world.kill(0);
+    let blocks = format!("{}/", world.tenant().id);
+    world.bucket.state().objects.retain(|path, _| !path.starts_with(&blocks));
+    world.restart(0);
+    world.take(Index);
+    assert!(world.manifest().is_some_and(|it| it.counts_downsampled() && it.totals().blocks == 0));
+    take(world, &[Corrupt(Target::Manifest), Repair]);
+    world.kill(0);
+    world.bucket.state().objects.remove(manifest_path(&world.tenant().id).as_ref());
+    world.restart(0);
+    take(world, &[Flush, Send(Traffic::NoErrors), Index]);
+    assert!(world.manifest().unwrap().counts_downsampled(), "the replica was not used");
+}
+
+pub(super) fn archive_kept_trace(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::EndsNextYear), Index]);
+    let id = world.any_trace(|_, it| it.spans[0].duration < DAY).unwrap();
+    world.change_kept(id, Some(world.now() + 90 * DAY));
+    take(world, &[Pass(Nanos(30 * DAY)), ArchiveObjects]);
+    assert!(world.reached.contains_key(&Situation::SearchedBesideArchive));
 }
 
 pub(super) fn merge_with_failing_replicas(world: &mut Simulation) {

@@ -66,6 +66,24 @@ pub(super) fn hold_by_requests(world: &mut Simulation, is_cancelled: bool) {
     assert!(is_downsampled(world), "retention is still held back");
 }
 
+pub(super) fn hold_by_late_checkpoint(world: &mut Simulation) {
+    use Step::*;
+    let is_downsampled = |world: &Simulation| world.manifest().unwrap().counts_downsampled();
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index]);
+    world.take(Pass(Nanos(2 * DAY - 30 * MINUTE)));
+    send_new_user(world);
+    world.bucket.state().failing_requests =
+        Some(|it| it.starts_with("PUT @deletions/checkpoints/"));
+    world.take(Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true }));
+    take(world, &[Pass(Nanos(45 * MINUTE)); 2]);
+    world.bucket.state().failing_requests = None;
+    take(world, &[Pass(Nanos(25 * MINUTE)); 2]);
+    assert!(!is_downsampled(world), "the hold has ended before the request is final");
+    take(world, &[Cancel, Pass(Nanos(10 * MINUTE)), Pass(Nanos(10 * MINUTE))]);
+    world.wait_until_quiet();
+    assert!(world.reached.contains_key(&Situation::RequestUndone) && is_downsampled(world));
+}
+
 /// Writes the journal of a restore without changes, kills it while it completes, and completes it again.
 pub(super) fn kill_restore(world: &mut Simulation, commits: bool, countdown: u64) {
     world.wait_until_quiet();
@@ -189,6 +207,18 @@ pub(super) fn interrupt_rollback_of_mask(world: &mut Simulation) {
     }
 }
 
+pub(super) fn lose_answer_of_rollback(world: &mut Simulation) {
+    use Step::*;
+    let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
+    send_new_user(world);
+    take(world, &[Index, mask, Pass(Nanos(15 * MINUTE))]);
+    world.bucket.state().unanswered_writes = Some(|it| it.starts_with("DELETE @deletions/open/"));
+    world.cancel();
+    world.wait_until_quiet();
+    world.check();
+    assert!(world.reached.contains_key(&Situation::RequestUndone));
+}
+
 pub(super) fn back_up_before_rollback(world: &mut Simulation, script: Script) {
     use Step::*;
     let mask = Erase(Erasure { is_mask: true, is_by_query: false, is_of_subject: true });
@@ -235,6 +265,23 @@ pub(super) fn repair_in_grace_period(world: &mut Simulation) {
     assert!(counting(world)[0] != left[0], "the segment is not repaired");
     take(world, &[UndoMistake, Index]);
     assert_eq!(counting(world).len(), before.len());
+}
+
+pub(super) fn restore_block_of_two_kept_traces(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::NoErrors), Index]);
+    let (ids, now) = (Vec::from_iter(world.tenant().traces.keys().copied()), world.now());
+    // A block knows only the earliest end of its kept traces.
+    world.change_kept(ids[0], Some(now + 60 * DAY));
+    world.change_kept(ids[1], Some(now + 90 * DAY));
+    take(world, &[Pass(Nanos(24 * DAY)), Send(Traffic::Errors), PassRetention]);
+    world.wait_until_quiet();
+    world.change_kept(ids[1], Some(world.now() + 3 * DAY));
+    world.reload_with_mistake(Policy { errors: None, ..KEEPING_ERRORS });
+    take(world, &[Kill(Nanos(0)), Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))]);
+    take(world, &[UndoMistake, Pass(Nanos(8 * DAY))]);
+    let traces = &world.tenant().traces;
+    assert!(traces.contains_key(&ids[0]) && !traces.contains_key(&ids[1]));
 }
 
 pub(super) fn downsample_before_rollback(world: &mut Simulation) {
