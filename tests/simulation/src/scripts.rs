@@ -168,11 +168,13 @@ pub enum Script {
     ArchivedKeptTrace,
     /// The last write of a rollback takes effect, but is reported as failed.
     UnansweredEndOfRollback,
+    /// A trace stops being listed as oversized while an unindexed block has copies of its spans.
+    UnlistedTraceWithResentSpans,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 71] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -243,6 +245,7 @@ impl Script {
         Self::RestoredBlockOfTwoKeptTraces,
         Self::ArchivedKeptTrace,
         Self::UnansweredEndOfRollback,
+        Self::UnlistedTraceWithResentSpans,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -285,6 +288,7 @@ impl Script {
             Self::RestoredBlockOfTwoKeptTraces => undo::restore_block_of_two_kept_traces(world),
             Self::ArchivedKeptTrace => faults::archive_kept_trace(world),
             Self::UnansweredEndOfRollback => undo::lose_answer_of_rollback(world),
+            Self::UnlistedTraceWithResentSpans => faults::unlist_oversized_trace(world),
             Self::MoveWithErasures => {
                 take(
                     world,

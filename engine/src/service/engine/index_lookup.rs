@@ -42,6 +42,8 @@ pub(super) struct LookedUp {
     next_serial: u64,
     /// The traces of a head block at that time. None for a block, which never changes.
     live_ids: Option<Vec<u128>>,
+    /// The traces that were oversized, and so not looked up.
+    skipped: Vec<u128>,
     /// Traces with the serials of blocks that may have them.
     candidates: Vec<(u128, u64)>,
 }
@@ -50,7 +52,10 @@ impl LookedUp {
     /// Estimates the memory.
     pub(super) fn bytes(&self) -> usize {
         let ids = self.live_ids.as_deref().unwrap_or_default();
-        size_of::<Self>() + size_of_val(ids) + size_of_val(&*self.candidates)
+        size_of::<Self>()
+            + size_of_val(ids)
+            + size_of_val(&*self.skipped)
+            + size_of_val(&*self.candidates)
     }
 }
 
@@ -175,6 +180,7 @@ impl IndexLookup {
                 known.epoch == manifest.epoch
                     && (known.is_provisional || !manifest.is_provisional())
                     && known.next_serial <= manifest.next_serial
+                    && known.skipped.iter().all(|id| skipped.binary_search(id).is_ok())
             })
         };
         let known: Vec<Option<Arc<LookedUp>>> = sources.iter().map(known).collect();
@@ -227,6 +233,11 @@ impl IndexLookup {
                 is_provisional: manifest.is_provisional(),
                 next_serial: manifest.next_serial,
                 live_ids: block.is_none().then(|| ids.to_vec()),
+                skipped: skipped
+                    .iter()
+                    .copied()
+                    .filter(|id| ids.binary_search(id).is_ok())
+                    .collect(),
                 candidates: own.into_iter().copied().collect(),
             });
             if !new.is_partial && !old.is_partial {

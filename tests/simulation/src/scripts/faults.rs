@@ -92,6 +92,22 @@ pub(super) fn archive_kept_trace(world: &mut Simulation) {
     assert!(world.reached.contains_key(&Situation::SearchedBesideArchive));
 }
 
+pub(super) fn unlist_oversized_trace(world: &mut Simulation) {
+    use Step::*;
+    while !world.reached.contains_key(&Situation::OversizedTrace) {
+        world.take(Grow);
+    }
+    world.take(Index);
+    // Jobs read the meta of a new block, but the queries of the process that wrote it do not.
+    world.bucket.state().failing_requests =
+        Some(|it| it.starts_with("GET ") && it.ends_with("/meta.json"));
+    world.resend_from(world.subject.unwrap(), 0);
+    world.take(Flush);
+    take(world, &[Pass(Nanos(15 * MINUTE)); 6]);
+    assert!(world.manifest().unwrap().split.is_empty(), "the trace is still listed");
+    assert!(!world.node().reader.catalog.snapshot(&world.tenant().id).blocklist.live().is_empty());
+}
+
 pub(super) fn merge_with_failing_replicas(world: &mut Simulation) {
     use Step::*;
     (0..3).for_each(|_| world.send(Traffic::Errors));
