@@ -170,11 +170,13 @@ pub enum Script {
     UnansweredEndOfRollback,
     /// A trace stops being listed as oversized while an unindexed block has copies of its spans.
     UnlistedTraceWithResentSpans,
+    /// An indexed block loses its meta and its index at once.
+    LostMetaAndIndex,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 72] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -246,6 +248,7 @@ impl Script {
         Self::ArchivedKeptTrace,
         Self::UnansweredEndOfRollback,
         Self::UnlistedTraceWithResentSpans,
+        Self::LostMetaAndIndex,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -289,6 +292,7 @@ impl Script {
             Self::ArchivedKeptTrace => faults::archive_kept_trace(world),
             Self::UnansweredEndOfRollback => undo::lose_answer_of_rollback(world),
             Self::UnlistedTraceWithResentSpans => faults::unlist_oversized_trace(world),
+            Self::LostMetaAndIndex => faults::lose_meta_and_index(world),
             Self::MoveWithErasures => {
                 take(
                     world,

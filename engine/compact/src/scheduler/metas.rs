@@ -97,6 +97,7 @@ impl Metas {
 
         let mut suspects = self.suspects.clone();
         suspects.extend(&reconciliation.incomplete);
+        suspects.extend(reconciliation.without_meta.iter().map(|it| it.id));
         suspects.extend(self.without_data.difference(&without_data));
         if self.is_triggered {
             let check =

@@ -83,6 +83,21 @@ pub(super) fn lose_manifest_with_only_counts(world: &mut Simulation) {
     assert!(world.manifest().unwrap().counts_downsampled(), "the replica was not used");
 }
 
+pub(super) fn lose_meta_and_index(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Mixed), Index, Pass(Nanos(DAY))]);
+    world.kill(0);
+    let snapshot = world.objects();
+    let is_lost = |path: &str| path.ends_with("/meta.json") || path.ends_with("/index");
+    world.bucket.state().objects.retain(|path, _| !is_lost(path));
+    world.restart(0);
+    world.pass(MINUTE);
+    assert!(world.gauge("skein_catalog_lost_blocks") > 0, "traces are lost without an alert");
+    world.kill(0);
+    world.bucket.state().objects = snapshot;
+    world.restart(0);
+}
+
 pub(super) fn archive_kept_trace(world: &mut Simulation) {
     use Step::*;
     take(world, &[Send(Traffic::EndsNextYear), Index]);
@@ -94,9 +109,11 @@ pub(super) fn archive_kept_trace(world: &mut Simulation) {
 
 pub(super) fn unlist_oversized_trace(world: &mut Simulation) {
     use Step::*;
-    while !world.reached.contains_key(&Situation::OversizedTrace) {
+    let is_oversized = (0..100).any(|_| {
         world.take(Grow);
-    }
+        world.reached.contains_key(&Situation::OversizedTrace)
+    });
+    assert!(is_oversized);
     world.take(Index);
     // Jobs read the meta of a new block, but the queries of the process that wrote it do not.
     world.bucket.state().failing_requests =
