@@ -36,8 +36,15 @@ pub(super) struct Deletions {
     unread: BTreeMap<BlockId, u64>,
     /// True from seeing the marker of a new request until the requests are read.
     has_new: bool,
-    /// Since when there has always been a request that can be cancelled. True until one has a checkpoint.
-    cancellable_since: Option<(bool, u64)>,
+    /// Since when there has always been a request that can be cancelled.
+    cancellable_since: Option<Since>,
+}
+
+/// The start of a hold. The lowest value counts, so any checkpoint replaces a sighting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Since {
+    Checkpoint(u64),
+    Sighting(u64),
 }
 
 impl Deletions {
@@ -66,20 +73,23 @@ impl Deletions {
     pub(super) fn hold_retention(&mut self, pass: &Pass<'_>, markers: Option<&Markers>) {
         let (now, since) = (pass.now(), &mut self.cancellable_since);
         let taken = self.erasures.values().filter_map(|it| match &it.window {
-            Window::Unknown => Some((true, now)),
-            Window::Open(it) | Window::Cancelled(it) => Some((false, it.taken_unix_nano.min(now))),
+            Window::Unknown => Some(Since::Sighting(now)),
+            Window::Open(it) | Window::Cancelled(it) => {
+                Some(Since::Checkpoint(it.taken_unix_nano.min(now)))
+            }
             Window::Closed => None,
         });
         // After a restart, a request that is not read yet may already have a checkpoint.
         if let Some(markers) = markers {
             self.has_new = markers.deletions.iter().any(|id| !self.erasures.contains_key(id));
         }
-        let unknown = (self.has_new || !self.unread.is_empty()).then_some((true, now));
+        let unknown = (self.has_new || !self.unread.is_empty()).then_some(Since::Sighting(now));
         *since = taken.chain(unknown).min().map(|oldest| oldest.min(since.unwrap_or(oldest)));
         let is_undoing = self.erasures.values().any(|it| matches!(it.window, Window::Cancelled(_)));
         let shortest = if is_undoing { nanos(HOLD_TIME) } else { 0 };
         let longest = nanos(pass.deletion_wait()).saturating_mul(2).max(shortest);
-        let until = since.map(|(_, since)| since.saturating_add(longest));
+        let until =
+            since.map(|(Since::Checkpoint(it) | Since::Sighting(it))| it.saturating_add(longest));
         pass.holds.lock().cancellable_until_unix_nano = until;
     }
 
