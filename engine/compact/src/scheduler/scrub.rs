@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::nanos,
     error::{ErrorKind, Result},
-    tenant::TenantId,
 };
 use skein_catalog::{manifest::catalog_prefix, records, tenants::is_forbidden};
 
@@ -137,13 +136,6 @@ impl Shared {
         self.parts.metrics.scrub_ended.set(ended.as_secs() as i64);
         progress
     }
-
-    /// Has the object of a finding repaired, if that is possible.
-    fn report(&self, tenant: &TenantId, finding: &Finding) {
-        if let Ok(path) = Path::parse(&finding.object) {
-            self.report_corrupt(tenant, &path);
-        }
-    }
 }
 
 impl Scrubber<'_> {
@@ -228,10 +220,8 @@ impl Scrubber<'_> {
             }
         }
         if let Some(tenant) = item.tenant() {
-            damage
-                .iter()
-                .filter(|it| needs_repair(it))
-                .for_each(|it| self.shared.report(&tenant, it));
+            let objects = damage.iter().filter(|it| needs_repair(it)).map(|it| &it.object);
+            objects.flat_map(Path::parse).for_each(|it| self.shared.report_corrupt(&tenant, &it));
         }
         let corrupt = &mut self.progress.corrupt;
         if damage.is_empty() && !is_outage {
