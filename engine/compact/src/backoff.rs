@@ -72,3 +72,8 @@ impl Backoff {
         }
     }
 }
+
+/// Returns true if `since_unix_nano` is less than `time` away, also if the clock was set back.
+pub(super) fn is_within(since_unix_nano: Option<u64>, time: Duration, now_unix_nano: u64) -> bool {
+    since_unix_nano.is_some_and(|since| now_unix_nano.abs_diff(since) < nanos(time))
+}

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use skein_base::{clock::nanos, error::Result};
+use skein_base::error::Result;
 use skein_catalog::{BlockMeta, manifest::IndexSegment, segment::if_readable};
 use skein_spans::BlockId;
 
@@ -19,6 +19,7 @@ use super::{
     pass::Pass,
     stages::is_newest,
 };
+use crate::backoff::is_within;
 
 /// Consecutive jobs share one flush of all ingesters for this long.
 const FLUSH_VALIDITY: Duration = Duration::from_secs(300);
@@ -147,10 +148,9 @@ impl Barrier {
     /// asks them to.
     async fn has_flushed(&mut self, pass: &Pass<'_>, catalog: &mut TenantCatalog) -> Result<bool> {
         let now = pass.now();
-        let has_passed = |since: u64, time: Duration| now.abs_diff(since) >= nanos(time);
         match &self.flush {
             Some(Flush::Done(since))
-                if self.awaited.is_some() || !has_passed(*since, FLUSH_VALIDITY) =>
+                if self.awaited.is_some() || is_within(Some(*since), FLUSH_VALIDITY, now) =>
             {
                 return Ok(true);
             }
@@ -163,9 +163,8 @@ impl Barrier {
                     return Ok(true);
                 }
                 Some(Some(reason)) => {
-                    let is_retry_due = has_passed(*since, FLUSH_RETRY);
                     self.is_stuck = true;
-                    if !is_retry_due {
+                    if is_within(Some(*since), FLUSH_RETRY, now) {
                         return Ok(false);
                     }
                     tracing::warn!(tenant = %pass.id, %reason, "downsampling waits for an ingester that may have parts of the traces");

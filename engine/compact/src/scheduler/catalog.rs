@@ -3,10 +3,7 @@
 
 use std::{collections::HashSet, ops::ControlFlow, sync::Arc, time::Duration};
 
-use skein_base::{
-    clock::nanos,
-    error::{ErrorKind, Result},
-};
+use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
     deletions::list_open_of,
     index::delete_old_indexes,
@@ -29,6 +26,7 @@ use super::{
     replicas::Replicas,
     withheld::replace_withheld,
 };
+use crate::backoff::is_within;
 
 /// The longest time between two reconciliations of a tenant.
 const RECONCILIATION_EVERY: Duration = Duration::from_secs(24 * 3_600);
@@ -58,10 +56,6 @@ pub(super) struct TenantCatalog {
     withheld: HashSet<BlockId>,
     foreign_unix_nano: Option<u64>,
     has_old_index: bool,
-}
-
-fn is_within(since_unix_nano: Option<u64>, time: Duration, now_unix_nano: u64) -> bool {
-    since_unix_nano.is_some_and(|since| now_unix_nano.abs_diff(since) < nanos(time))
 }
 
 /// Returns true if `markers` lacks a live block that had a marker. A reconciliation or a flush may have

@@ -127,6 +127,7 @@ use self::{
 use crate::{
     Assignment, CompactionMetrics, CompactionSettings, JobQueue, JobRequest, NoProcesses,
     Processes, Progress, TenantCompaction, TenantCompactions,
+    backoff::is_within,
     cluster::{ClusterParts, SchedulerMetrics, election::Term},
     grace,
     holds::{Rule, may_destroy},
@@ -622,7 +623,7 @@ impl Shared {
     async fn clean_up_if_due(&self, now: u64) {
         let last = self.cleaned_up_unix_nano.lock().map(|last| (last, CLEANUP_EVERY));
         let (since, wait) = last.unwrap_or((self.started_unix_nano, CLEANUP_DELAY));
-        if now.abs_diff(since) < nanos(wait) {
+        if is_within(Some(since), wait, now) {
             return;
         }
         *self.cleaned_up_unix_nano.lock() = Some(now);
@@ -669,7 +670,7 @@ impl Shared {
     /// Adds the tenants that have a folder, and forgets those of which nothing is left.
     async fn list_tenants_if_due(&self, now: u64) -> Result<()> {
         let before = self.tenants.lock().listed_unix_nano;
-        if before.is_some_and(|before| now.abs_diff(before) < nanos(self.parts.blocklist_poll)) {
+        if is_within(before, self.parts.blocklist_poll, now) {
             return Ok(());
         }
         let mut found: BTreeSet<TenantId> =
