@@ -11,7 +11,10 @@
 
 use object_store::{ObjectStore, path::Path};
 use serde::{Deserialize, Serialize};
-use skein_base::{error::Result, tenant::TenantId};
+use skein_base::{
+    error::{ErrorKind, Result},
+    tenant::TenantId,
+};
 use skein_spans::BlockId;
 use skein_store::checksum;
 
@@ -19,6 +22,7 @@ use super::{
     Catalog,
     conditional::{TRIES_MAX, changes_too_often, write_if_unchanged},
     deletions::{self, DELETIONS_FOLDER, Deletion, State},
+    meta::is_disk_full,
     records,
 };
 
@@ -120,6 +124,34 @@ pub async fn force_commit(store: &dyn ObjectStore, tenant: &TenantId, id: BlockI
     records::write(store, &decision_path(tenant, id), &stored).await
 }
 
+/// Writes a committed request and its decision again if they are damaged, since ingesters need both to
+/// [discard its spans](crate::erased). Returns true if it has written one. Cost: two reads. Errors:
+/// those of the store.
+pub async fn repair_committed(
+    store: &dyn ObjectStore,
+    tenant: &TenantId,
+    request: &Deletion,
+) -> Result<bool> {
+    let is_corrupt = match deletions::read_open(store, tenant, request.id).await {
+        Ok(None) => return Ok(false),
+        Err(error) if error.kind() == ErrorKind::Data => true,
+        read => read.map(|_| false)?,
+    };
+    if is_corrupt {
+        deletions::update(store, tenant, request).await?;
+    }
+    let decision = read_decision(store, tenant, request.id).await;
+    let path = decision_path(tenant, request.id);
+    if records::unless_damaged(store, &path, decision).await? == Some(Decision::Commit) {
+        return Ok(is_corrupt);
+    }
+    match force_commit(store, tenant, request.id).await {
+        // Only the deletion itself can make room.
+        Err(error) if is_disk_full(&error) => Ok(is_corrupt),
+        written => written.map(|()| true),
+    }
+}
+
 /// Deletes the checkpoint and the decision of a finished request. Errors: those of the store.
 pub async fn forget(store: &dyn ObjectStore, tenant: &TenantId, id: BlockId) -> Result<()> {
     records::delete(store, &checkpoint_path(tenant, id)).await?;
@@ -204,8 +236,11 @@ mod tests {
     use object_store::{ObjectStoreExt, memory::InMemory};
     use skein_base::error::ErrorKind;
 
-    use super::{Decision, decide, decision_path};
-    use crate::examples::{id, tenant};
+    use super::{Decision, decide, decision_path, force_commit, read_decision, repair_committed};
+    use crate::{
+        deletions::{create, finish, open_path, read_open, tests::mask},
+        examples::{id, tenant},
+    };
 
     #[tokio::test]
     async fn a_corrupt_decision_commits_nothing() {
@@ -213,5 +248,27 @@ mod tests {
         store.put(&decision_path(&tenant(), id(1)), "{".into()).await.unwrap();
         let decided = decide(&store, &tenant(), id(1), Decision::Commit).await;
         assert_eq!(decided.err().map(|error| error.kind()), Some(ErrorKind::Data));
+    }
+
+    #[tokio::test]
+    async fn a_committed_request_is_repaired_only_while_it_is_open() {
+        let (store, tenant, request) = (InMemory::new(), tenant(), mask(1, &[7]));
+        let repair = async || repair_committed(&store, &tenant, &request).await.unwrap();
+        create(&store, &tenant, &request).await.unwrap();
+        force_commit(&store, &tenant, id(1)).await.unwrap();
+        assert!(!repair().await);
+        for path in [open_path(&tenant, id(1)), decision_path(&tenant, id(1))] {
+            store.put(&path, "{".into()).await.unwrap();
+            assert!(repair().await, "{path}");
+            assert_eq!(read_open(&store, &tenant, id(1)).await.unwrap().as_ref(), Some(&request));
+            assert_eq!(
+                read_decision(&store, &tenant, id(1)).await.unwrap(),
+                Some(Decision::Commit)
+            );
+        }
+        finish(&store, &tenant, &request).await.unwrap();
+        store.delete(&decision_path(&tenant, id(1))).await.unwrap();
+        assert!(!repair().await);
+        assert_eq!(read_decision(&store, &tenant, id(1)).await.unwrap(), None);
     }
 }

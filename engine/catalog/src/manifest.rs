@@ -550,6 +550,11 @@ impl Manifest {
         self.segments.iter().map(|segment| segment.last_arrival_unix_nano).max()
     }
 
+    /// Returns the progress of an open deletion, or None if no job has recorded any.
+    pub fn purge_of(&self, deletion: BlockId) -> Option<&Purge> {
+        self.purges.iter().find(|purge| purge.deletion == deletion)
+    }
+
     /// Returns the segment that has the block with this serial.
     pub fn segment_of(&self, serial: u64) -> Option<&Arc<IndexSegment>> {
         self.segments.iter().find(|segment| segment.serials.contains(serial))

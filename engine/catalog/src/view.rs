@@ -100,7 +100,8 @@ impl TenantBlocks {
             .collect()
     }
 
-    pub(super) fn epoch(&self) -> Option<BlockId> {
+    /// Returns the [`Manifest::epoch`], or None without a manifest.
+    pub fn epoch(&self) -> Option<BlockId> {
         self.manifest.as_ref().map(|manifest| manifest.epoch)
     }
 

@@ -172,11 +172,13 @@ pub enum Script {
     UnlistedTraceWithResentSpans,
     /// An indexed block loses its meta and its index at once.
     LostMetaAndIndex,
+    /// A request is corrupt when it becomes final, and its spans are sent again right after its end.
+    CorruptFinalRequest,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 72] = [
+    pub const ALL: [Self; 73] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -249,6 +251,7 @@ impl Script {
         Self::UnansweredEndOfRollback,
         Self::UnlistedTraceWithResentSpans,
         Self::LostMetaAndIndex,
+        Self::CorruptFinalRequest,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -293,6 +296,7 @@ impl Script {
             Self::UnansweredEndOfRollback => undo::lose_answer_of_rollback(world),
             Self::UnlistedTraceWithResentSpans => faults::unlist_oversized_trace(world),
             Self::LostMetaAndIndex => faults::lose_meta_and_index(world),
+            Self::CorruptFinalRequest => erasures::corrupt_final_request(world),
             Self::MoveWithErasures => {
                 take(
                     world,

@@ -93,9 +93,9 @@ async fn checkpoint_of(
         Err(error) if error.kind() != ErrorKind::Data => return Err(error),
         read => read.err(),
     };
-    let mut purges = now.manifest.iter().flat_map(|manifest| &manifest.purges);
+    let purge = now.manifest.as_ref().and_then(|it| it.purge_of(deletion.id));
     if !deletion.receipt.replaced_blocks.is_empty()
-        || purges.any(|purge| purge.deletion == deletion.id && purge.changed_unix_nano > 0)
+        || purge.is_some_and(|it| it.changed_unix_nano > 0)
     {
         return corruption.filter(|_| is_cancelled).map_or(Ok(None), Err);
     }
@@ -125,6 +125,12 @@ pub(super) async fn commit(pass: &Pass<'_>, erasure: &mut Erasure) -> Result<boo
         Err(error) if !is_disk_full(&error) => Err(error),
         _ => close_window(pass, erasure).await.map(|()| true),
     }
+}
+
+/// Returns true if the request is final, and had to be written again.
+pub(super) async fn repair_committed(pass: &Pass<'_>, erasure: &Erasure) -> Result<bool> {
+    Ok(matches!(erasure.window, Window::Closed)
+        && cancellation::repair_committed(pass.store, pass.id, &erasure.deletion).await?)
 }
 
 /// Rolls the tenant back to the checkpoint of a cancelled request, and finishes the request. This

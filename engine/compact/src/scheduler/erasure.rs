@@ -41,7 +41,7 @@ use super::{
     SchedulerParts,
     board::Kind,
     broadcasts::{Answer, Broadcast},
-    cancelling::{Window, commit},
+    cancelling::{Window, commit, repair_committed},
     catalog::TenantCatalog,
     grace_period::GracePeriod,
     manifests::Manifests,
@@ -179,13 +179,18 @@ impl Erasure {
             let next = match &self.phase {
                 Phase::Starting if self.retry.waits(pass.now()) => None,
                 Phase::Starting => {
+                    repair_committed(pass, self).await?;
                     Some(Phase::Flushing(pass.shared.ask(pass.id, Broadcast::Flush)))
                 }
                 Phase::Flushing(answer) => match answer.get().cloned() {
+                    // The ingesters may have flushed without learning of the request.
+                    Some(_) if repair_committed(pass, self).await? => {
+                        Some(self.try_again(pass, Vec::new()))
+                    }
                     Some(unanswered) => {
                         catalog.manifests.refresh(pass).await?;
                         let view = pass.view();
-                        let (blocks, epoch) = (own_live(&view).collect(), epoch_of(&view));
+                        let (blocks, epoch) = (own_live(&view).collect(), view.epoch());
                         Some(Phase::Rewriting { blocks, epoch, unanswered })
                     }
                     None => None,
@@ -249,10 +254,9 @@ impl Erasure {
 
     fn count_spans(&mut self, pass: &Pass<'_>) {
         let (view, deletion) = (pass.view(), &mut self.deletion);
-        let mut purges = view.manifest.iter().flat_map(|manifest| &manifest.purges);
+        let purge = view.manifest.as_ref().and_then(|it| it.purge_of(deletion.id));
         // A manifest that was built again has lost the count.
-        let spans = purges.find(|it| it.deletion == deletion.id).map_or(0, |it| it.spans);
-        deletion.receipt.spans = deletion.receipt.spans.max(spans);
+        deletion.receipt.spans = deletion.receipt.spans.max(purge.map_or(0, |it| it.spans));
     }
 
     /// Returns the next phase, or None while blocks or segments may have the traces.
@@ -280,8 +284,7 @@ impl Erasure {
             return Ok(Some(self.try_again(pass, corrupt)));
         }
         let view = pass.view();
-        let mut purges = view.manifest.iter().flat_map(|manifest| &manifest.purges);
-        let purge = purges.find(|purge| purge.deletion == self.deletion.id);
+        let purge = view.manifest.as_ref().and_then(|it| it.purge_of(self.deletion.id));
         let changed_unix_nano = purge.map_or(0, |purge| purge.changed_unix_nano);
         let manifests = &mut catalog.manifests;
         match self.leftovers.clone().filter(|old| old.changed_unix_nano == changed_unix_nano) {
@@ -310,7 +313,7 @@ impl Erasure {
         let Phase::Rewriting { blocks, epoch, unanswered } = &mut self.phase else {
             return false;
         };
-        if std::mem::replace(epoch, epoch_of(&view)) != *epoch {
+        if std::mem::replace(epoch, view.epoch()) != *epoch {
             // Blocks that were indexed may be unindexed again.
             blocks.extend(own_live(&view));
         }
@@ -607,10 +610,6 @@ async fn corrupt_metas(pass: &Pass<'_>) -> Result<Vec<String>> {
 
 fn own_live(view: &TenantBlocks) -> impl Iterator<Item = BlockId> {
     view.blocklist.live().iter().filter(|block| block.tempo.is_none()).map(|block| block.id)
-}
-
-fn epoch_of(view: &TenantBlocks) -> Option<BlockId> {
-    view.manifest.as_ref().map(|manifest| manifest.epoch)
 }
 
 fn not_live(list: &Blocklist) -> impl Iterator<Item = &Arc<BlockMeta>> {

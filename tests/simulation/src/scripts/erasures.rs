@@ -11,6 +11,8 @@ use skein_spans::BlockId;
 
 use super::{KEEPING_ERRORS, Script, send_new_user, take};
 use crate::{
+    Situation,
+    corruption::Target,
     erasing::Erasure,
     model::{Policy, SMALL_PATCH_SPANS, Span, Tenant, Trace},
     spans::{has_text, otlp_span},
@@ -34,6 +36,23 @@ pub(super) fn resend_until_erased(world: &mut Simulation) {
             world.pass(SECOND / 20);
         }
     }
+}
+
+pub(super) fn corrupt_final_request(world: &mut Simulation) {
+    use Step::*;
+    send_new_user(world);
+    let erase = Erase(Erasure { is_mask: false, is_by_query: false, is_of_subject: true });
+    take(world, &[Index, erase, Index, Pass(Nanos(10 * MINUTE)), Corrupt(Target::Request)]);
+    // No poll of the ingester lies between the end of the request and the spans.
+    for _ in 0..8 {
+        world.run(async |_| tokio::time::advance(Duration::from_nanos(2 * HOUR)).await);
+        world.wait_until_quiet();
+        world.follow_requests();
+        world.resend_erased();
+        world.check();
+    }
+    assert!(world.reached.contains_key(&Situation::ErasedTraceResent));
+    world.take(Repair);
 }
 
 /// Changes the tenant's segments in the manifest while the process is down.

@@ -97,10 +97,8 @@ pub(super) async fn plan_indexed(
 
 /// Returns true if an earlier purge with all these deletions has found nothing in a block.
 fn was_examined(indexing: &IndexJob<'_>, serial: u64) -> bool {
-    indexing.deletions.iter().all(|deletion| {
-        let mut purges = indexing.manifest.purges.iter();
-        purges.any(|purge| purge.deletion == deletion.id && purge.examined.contains(serial))
-    })
+    let mut purges = indexing.deletions.iter().map(|it| indexing.manifest.purge_of(it.id));
+    purges.all(|purge| purge.is_some_and(|it| it.examined.contains(serial)))
 }
 
 /// Looks for findings in a holder, once, and returns true if it has any. Errors: those of the store,

@@ -72,8 +72,8 @@ impl<'a> Cleaning<'a> {
             manifest.segments.iter().all(|segment| segment.purged_of.contains(&it.id))
         };
         let with_times = |deletion: &'a OpenDeletion| {
-            let purge = manifest.purges.iter().find(|purge| purge.deletion == deletion.id);
-            (deletion, purge.map(|purge| purge.times.clone()).unwrap_or_default())
+            let times = manifest.purge_of(deletion.id).map(|purge| purge.times.clone());
+            (deletion, times.unwrap_or_default())
         };
         let downsampled = manifest.segments.iter().filter(|segment| segment.stage_nanos > 0);
         let issued: Ranges = std::iter::once(1..manifest.next_serial).collect();
