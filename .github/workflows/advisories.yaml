@@ -21,4 +21,4 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - uses: EmbarkStudios/cargo-deny-action@v2
-        with: { command: check advisories, rust-version: "1.95.0" }
+        with: { command: check advisories, rust-version: "1.100.1" }

@@ -18,7 +18,7 @@ jobs:
     # .ci/setup installs Debian packages. --init reaps the processes that tests leave behind. The tests of full disks mount a tmpfs.
     # The test of lasting faults routes between network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --shm-size=1g --cap-add=SYS_ADMIN --cap-add=NET_ADMIN --security-opt systempaths=unconfined --security-opt apparmor=unconfined --sysctl net.ipv6.conf.all.disable_ipv6=0
     env:
       SCRIPT: ${{ inputs.script || '.ci/run' }}
@@ -36,7 +36,7 @@ jobs:
         with: { fetch-depth: 0, persist-credentials: false }
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v5
-        with: { node-version: 20 }
+        with: { node-version: 26 }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
       # A cache entry is immutable, so each commit saves its own. Other dependencies start an empty cache, which bounds its size.

@@ -11,7 +11,6 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
 };
@@ -195,7 +194,7 @@ impl Access {
                 "no system CA certificates found: specify a CA file with --ca",
             ));
         }
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(skein_net::tls::crypto_provider());
         let failed = "failed to configure TLS";
         let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
             .build()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use hyper_util::rt::TokioIo;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use rustls::pki_types::ServerName;
 use skein_base::error::{Error, ErrorKind, Result};
 use skein_ingest::receivers::raw_codec::RawCodec;

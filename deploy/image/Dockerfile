@@ -1,6 +1,6 @@
 # An image with nothing but Skein: docker build -t skein -f deploy/image/Dockerfile .
 # The full name, because Podman knows no registry for the short one.
-FROM docker.io/library/rust:1.94-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends build-essential
 WORKDIR /src
 COPY . .

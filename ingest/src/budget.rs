@@ -111,7 +111,7 @@ impl Claim {
         });
         let ceiling = if holds_little { limit.saturating_add(overdraft) } else { *limit };
         let grown = |used| (used == self.bytes || used + bytes <= ceiling).then_some(used + bytes);
-        let fits = used.fetch_update(SeqCst, SeqCst, grown).is_ok();
+        let fits = used.try_update(SeqCst, SeqCst, grown).is_ok();
         if fits {
             self.add(bytes);
         }

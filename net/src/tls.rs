@@ -36,6 +36,15 @@ const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pla
 /// The most bytes that are read from a client after it has received [`PLAIN_ANSWER`].
 const PLAIN_BYTES_MAX: u64 = 1 << 20;
 
+/// Returns the cryptography of all TLS connections. It has no post-quantum key exchange.
+#[expect(
+    deprecated,
+    reason = "object_store uses ring, and a second library would add to each build"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Which certificates clients must show, by the names in Go's `crypto/tls`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ClientAuth {
@@ -125,7 +134,7 @@ impl TlsFiles for TlsSettings {
     }
 
     fn load(&self) -> io::Result<Arc<ServerConfig>> {
-        let mut provider = ring::default_provider();
+        let mut provider = crypto_provider();
         if !self.cipher_suites.is_empty() {
             provider.cipher_suites.retain(|suite| {
                 let name = suite.suite().as_str().unwrap_or_default();

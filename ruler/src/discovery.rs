@@ -201,7 +201,7 @@ impl Alertmanager {
             // A proxy learns the address only from the URL.
             let is_in_url =
                 self.identity.settings().has_proxy() && url.set_ip_host(address).is_ok();
-            (url, Some(address).filter(|_| !is_in_url))
+            (url, (!is_in_url).then_some(address))
         };
         addresses.into_iter().map(instance).collect()
     }

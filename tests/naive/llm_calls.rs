@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use object_store::memory::InMemory;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
 use skein_engine::service::engine::Engine;
 use skein_spans::{BlockId, schema::ColumnPolicy};

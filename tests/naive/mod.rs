@@ -59,7 +59,7 @@ use engines::{Engines, engines};
 use futures::FutureExt;
 use metrics::{MetricsCase, RollupCase};
 use queries::Queries;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_query::{
     MetricsRequest, MetricsResult, QueryService, SearchRequest, SearchResult, TagNames,

@@ -1,7 +1,7 @@
 //! Random queries with every construct of the language. Literals come from the same pools as the
 //! values of the traces, so that queries often match. Their types fit, so that no query is refused.
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skein_traceql::{
     Aggregate, AggregateFilter, ArithOp, AttributeScope as Scope, CompareOp, FieldExpr as E,
     FieldRef, Form, Intrinsic as I, Kind, Pipeline, Relation, SpansetExpr, SpansetOp, Stage,

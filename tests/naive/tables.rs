@@ -11,7 +11,7 @@ use std::{
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::TryStreamExt;
 use prost::Message;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_base::tenant::TenantId;
 use skein_engine::service::{SqlService, engine::Engine};
 use skein_proto::otlp::common::v1::any_value;

@@ -1,7 +1,7 @@
 //! Writes a query tree as text, with as few parentheses as the precedence of the operators allows,
 //! and in any valid spelling.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_traceql::{
     Aggregate, ArithOp, AttributeScope as Scope, FieldExpr as E, FieldRef, Intrinsic, Pipeline,
     SpansetExpr, SpansetOp, Stage, Static, ast::INTRINSICS,

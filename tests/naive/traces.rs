@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 
 use super::model::{Attributes, Event, Link, Scope, Span, Value};
 

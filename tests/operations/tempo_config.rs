@@ -420,7 +420,7 @@ fn streams_max(address: SocketAddr) -> Option<u32> {
     assert_eq!(head[3], 4, "the first frame has the settings");
     let mut settings = vec![0; usize::from(head[1]) * 256 + usize::from(head[2])];
     connection.read_exact(&mut settings).unwrap();
-    let found = settings.chunks_exact(6).find(|setting| setting[..2] == [0, 3]);
+    let found = settings.as_chunks::<6>().0.iter().find(|setting| setting[..2] == [0, 3]);
     found.map(|setting| u32::from_be_bytes(setting[2..].try_into().unwrap()))
 }
 

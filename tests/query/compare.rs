@@ -8,7 +8,7 @@ use bytes::Bytes;
 use object_store::{ObjectStore, memory::InMemory};
 use parquet::file::metadata::ParquetMetaDataReader;
 use prost::Message;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
 use skein_blocks::native::{
     put::put_block,

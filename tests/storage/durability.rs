@@ -19,7 +19,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use futures::StreamExt;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::json;
 use skein_testkit::effort::sample_or_all;
 

@@ -5,7 +5,7 @@ mod exports;
 use std::io::{self, Write};
 
 use clap::{Args, value_parser};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 use skein_proto::otlp::trace::v1::{
     Span, Status,

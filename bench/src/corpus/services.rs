@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skein_proto::otlp::{common::v1::InstrumentationScope, resource::v1::Resource};
 
 use super::{

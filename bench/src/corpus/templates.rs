@@ -7,7 +7,7 @@ use std::{
 };
 
 use prost::Message;
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use regex::Regex;
 use skein_base::error::{Error, Result};
 use skein_cli::otlp;

@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
 };
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use serde::Serialize;
 use skein_base::error::Result;
 use skein_proto::otlp::trace::v1::{
@@ -170,7 +170,7 @@ impl<'a> Traces<'a> {
         if (progress * DEPLOYMENTS as f64) as u64 > self.deployments {
             self.deployments += 1;
             let count = (self.services.len() / 6).max(1);
-            for service in self.services.values_mut().choose_multiple(&mut self.random, count) {
+            for service in self.services.values_mut().sample(&mut self.random, count) {
                 service.deploy(&mut self.random);
             }
         }
@@ -234,7 +234,7 @@ impl<'a> Traces<'a> {
             }
             if random.random_bool(0.004) {
                 let count = 1 + usize::from(random.random_bool(0.2));
-                span.links = self.linkable.iter().cloned().choose_multiple(random, count);
+                span.links = self.linkable.iter().cloned().sample(random, count);
             }
             let pod = pods
                 .entry(&step.service)

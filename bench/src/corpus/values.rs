@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skein_proto::otlp::{
     common::v1::{AnyValue, ArrayValue, KeyValue, any_value::Value},
     trace::v1::span::Event,

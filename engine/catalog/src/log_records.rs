@@ -171,11 +171,11 @@ impl StoredRecords {
         }
         let keys = keys_end(&start).and_then(|end| checked(start.get(..end)?));
         let keys = keys.ok_or_else(|| corruption::found(path, "its checksum does not match"))?;
-        let key_of = |key: &[u8]| {
+        let key_of = |key: &[u8; KEY_BYTES]| {
             let (trace, span_id) = key.split_first_chunk()?;
             Some((TraceId(*trace), i64::from_be_bytes(span_id.try_into().ok()?)))
         };
-        Ok(keys[HEAD_BYTES..].chunks_exact(KEY_BYTES).filter_map(key_of).collect())
+        Ok(keys[HEAD_BYTES..].as_chunks().0.iter().filter_map(key_of).collect())
     }
 
     /// Adds the records of the spans that are `wanted` to `records`. Cost: one request. Errors: those of the

@@ -1,5 +1,6 @@
 //! Random pages are either refused or decoded to a valid array.
 #![no_main]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::VecDeque;
 

@@ -386,7 +386,7 @@ impl QueryMemory {
     /// Takes `additional` bytes if the total stays within `ceiling`. Otherwise returns the total.
     fn take(&self, additional: usize, ceiling: usize) -> Result<(), usize> {
         let fits = |taken: usize| taken.checked_add(additional).filter(|&all| all <= ceiling);
-        let before = self.taken.fetch_update(Relaxed, Relaxed, fits)?;
+        let before = self.taken.try_update(Relaxed, Relaxed, fits)?;
         self.peak.fetch_max(before + additional, Relaxed);
         Ok(())
     }

@@ -141,7 +141,7 @@ impl SpillDisk {
 
     fn take(&self, bytes: u64) -> Result<()> {
         let fits = |used: u64| used.checked_add(bytes).filter(|&all| all <= self.limits.bytes_max);
-        self.bytes.fetch_update(SeqCst, SeqCst, fits).map_err(|_| self.over_quota())?;
+        self.bytes.try_update(SeqCst, SeqCst, fits).map_err(|_| self.over_quota())?;
         self.shown_bytes.add(bytes as i64);
         Ok(())
     }

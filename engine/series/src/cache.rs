@@ -249,7 +249,7 @@ impl PartialCache {
         let mut bytes = self.entries.weighted_size();
         let due = |last: u64| (now_seconds >= last + SWEEP_SECONDS).then_some(now_seconds);
         if bytes < self.bytes_max - 2 * (self.bytes_max / ENTRY_PART)
-            || self.swept_seconds.fetch_update(Relaxed, Relaxed, due).is_err()
+            || self.swept_seconds.try_update(Relaxed, Relaxed, due).is_err()
         {
             return;
         }

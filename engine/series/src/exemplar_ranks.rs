@@ -32,7 +32,7 @@ pub struct ExemplarRanks {
 struct Ranked {
     hash: u64,
     /// The [`priority`](Self::priority) of each stretch, ascending.
-    stretches: SmallVec<[u64; 2]>,
+    stretches: SmallVec<u64, 2>,
 }
 
 impl Ranked {

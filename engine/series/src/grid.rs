@@ -38,7 +38,8 @@ impl Grid {
             }
             rest.iter().for_each(|&group| counters[group as usize][0] += 1);
         }
-        let counts = grid.counts.chunks_exact(LANES).map(|lanes| lanes.iter().sum()).collect();
+        let counts =
+            grid.counts.as_chunks::<LANES>().0.iter().map(|lanes| lanes.iter().sum()).collect();
         Some(Self { depth: 1, counts, ..grid })
     }
 

@@ -74,7 +74,7 @@ impl Groups {
 /// spans.
 #[derive(Debug, Default)]
 pub(super) struct KnownSeries {
-    places: HashMap<SmallVec<[Key; 2]>, usize>,
+    places: HashMap<SmallVec<Key, 2>, usize>,
     bytes: usize,
 }
 
@@ -91,7 +91,7 @@ impl KnownSeries {
     ) -> Result<usize> {
         let width = function.by().len();
         let values = &groups.values[group as usize * width..][..width];
-        let key: SmallVec<[Key; 2]> = values.iter().map(Key::of).collect();
+        let key: SmallVec<Key, 2> = values.iter().map(Key::of).collect();
         if let Some(&place) = self.places.get(&key) {
             return Ok(place);
         }

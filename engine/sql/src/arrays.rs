@@ -296,8 +296,8 @@ pub fn hex_array<const N: usize>(
     let rows = ids.len();
     let mut digits = vec![0; rows * N * 2];
     for (id, text) in ids.zip(digits.chunks_exact_mut(N * 2)) {
-        for (&byte, pair) in id.iter().zip(text.chunks_exact_mut(2)) {
-            pair.copy_from_slice(&HEX[usize::from(byte)]);
+        for (&byte, pair) in id.iter().zip(text.as_chunks_mut().0) {
+            *pair = HEX[usize::from(byte)];
         }
     }
     let offsets = OffsetBuffer::from_repeated_length(N * 2, rows);

@@ -213,7 +213,7 @@ impl MemoryPool for StatementMemory {
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> DataFusionResult<()> {
         let fits = |taken: usize| taken.checked_add(additional).filter(|&all| all <= self.limit);
-        if let Err(taken) = self.taken.fetch_update(Relaxed, Relaxed, fits) {
+        if let Err(taken) = self.taken.try_update(Relaxed, Relaxed, fits) {
             return Err(DataFusionError::ResourcesExhausted(format!(
                 "the statement needs too much memory: {} needs {} more, and {} of {} \
                  (read.max_sql_memory_bytes) are in use: narrow the query (a shorter time range, \

@@ -237,7 +237,7 @@ fn web_identity(settings: &S3Settings, environment: &Environment) -> Option<Foun
     let token_file = environment.get("AWS_WEB_IDENTITY_TOKEN_FILE")?;
     let region = environment
         .first(&["AWS_REGION", "AWS_DEFAULT_REGION"])
-        .or_else(|| Some(settings.region.as_str()).filter(|_| settings.is_amazon()));
+        .or_else(|| settings.is_amazon().then_some(settings.region.as_str()));
     let endpoint = match (environment.get("AWS_ENDPOINT_URL_STS"), region) {
         (Some(endpoint), _) => endpoint.to_owned(),
         (None, None | Some("")) => "https://sts.amazonaws.com".to_owned(),

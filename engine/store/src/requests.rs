@@ -79,13 +79,13 @@ impl Budget {
     /// Counts one ordinary request, which adds `percent` hundredths of an extra request.
     fn earn(&self) {
         let add = |saved: u64| Some((saved + self.percent).min(self.saved_max));
-        let _ = self.saved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.saved.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// Takes one extra request from the budget. Returns false if the budget does not allow it.
     fn spend(&self) -> bool {
         let take = |saved: u64| saved.checked_sub(100);
-        self.saved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.saved.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

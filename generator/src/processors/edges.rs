@@ -100,7 +100,7 @@ pub struct Edge {
     /// The number of calls that this one stands for, if spans are sampled.
     pub weight: f64,
     /// Values of the configured dimensions; twice as many if client and server have their own.
-    pub dimensions: SmallVec<[u32; 4]>,
+    pub dimensions: SmallVec<u32, 4>,
 }
 
 impl Edge {

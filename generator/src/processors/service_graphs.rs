@@ -234,7 +234,7 @@ impl ServiceGraphs {
             self.count_alone(with_span(Edge::default()), trace_id, batch.texts, batch.budget, now);
         } else if kind == kinds::CONSUMER {
             let linked = links.iter().map(|&(trace_id, caller)| EdgeKey { trace_id, caller });
-            let (mut missing, mut has_producer) = (SmallVec::<[EdgeKey; 4]>::new(), false);
+            let (mut missing, mut has_producer) = (SmallVec::<EdgeKey, 4>::new(), false);
             for key in linked.chain((!is_root).then_some(key)) {
                 match self.caller(key, now) {
                     Some(producer) => {
@@ -353,13 +353,13 @@ impl ServiceGraphs {
             Some(Side::Server) if self.settings.enable_virtual_node_label => "server",
             _ => "",
         };
-        let mut key = smallvec::SmallVec::<[u32; 12]>::from_slice(&[
+        let mut key = SmallVec::<u32, 12>::from([
             edge.client,
             edge.server,
             texts.number(connection_type.as_bytes()),
             texts.number(virtual_node.as_bytes()),
         ]);
-        key.extend_from_slice(&edge.dimensions);
+        key.extend(&edge.dimensions);
         key.resize(self.names.width(), EMPTY);
         self.names.unify(&mut key);
         self.names.limit(&mut key, &self.table, texts, budget);

@@ -256,7 +256,12 @@ impl SpanMetrics {
             let texts = &*batch.texts;
             let labels = || -> Vec<Label> {
                 let parts: Vec<&str> = texts.text(info).split(BETWEEN).collect();
-                parts.chunks_exact(2).map(|pair| (pair[0].into(), pair[1].into())).collect()
+                parts
+                    .as_chunks::<2>()
+                    .0
+                    .iter()
+                    .map(|pair| (pair[0].into(), pair[1].into()))
+                    .collect()
             };
             let now = batch.now_unix_milli;
             self.target_info.touch(&[info], now, batch.budget, labels).set(0, 1.0);

@@ -136,7 +136,8 @@ impl<'a> BatchWriter<'a> {
             .collect();
         let mut own = own.into_iter().peekable();
         let mut refs = Vec::with_capacity(self.last_labels.1.len() + 4);
-        for ((name, _), symbols) in series.labels.iter().zip(self.last_labels.1.chunks_exact(2)) {
+        for ((name, _), symbols) in series.labels.iter().zip(self.last_labels.1.as_chunks::<2>().0)
+        {
             while let Some((_, symbols)) = own.next_if(|(own, _)| *own < &**name) {
                 refs.extend(symbols);
             }

@@ -16,7 +16,9 @@ pub fn to_v1(request: v2::Request) -> v1::WriteRequest {
     let symbols: Vec<bytes::Bytes> = request.symbols.into_iter().map(Into::into).collect();
     let text = |at: u32| symbols.get(at as usize).cloned().unwrap_or_default();
     let labels = |refs: &[u32]| -> Vec<v1::Label> {
-        refs.chunks_exact(2)
+        refs.as_chunks::<2>()
+            .0
+            .iter()
             .map(|pair| v1::Label { name: text(pair[0]), value: text(pair[1]) })
             .collect()
     };

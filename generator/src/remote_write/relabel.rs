@@ -122,7 +122,7 @@ impl Relabelling {
         // The first symbol must be the empty text.
         place("");
         timeseries.retain_mut(|series| {
-            let pairs = series.labels_refs.chunks_exact(2);
+            let pairs = series.labels_refs.as_chunks::<2>().0.iter();
             let Some(labels) = self.relabel(pairs.map(|pair| (text(pair[0]), text(pair[1]))))
             else {
                 return false;

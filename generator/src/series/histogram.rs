@@ -68,7 +68,7 @@ pub struct Observation {
 pub struct Histogram {
     /// Observations per bucket, not cumulative; empty without the classic form. The default buckets
     /// fit into this struct, which saves one access to other memory per observation.
-    counts: SmallVec<[f64; 16]>,
+    counts: SmallVec<f64, 16>,
     /// The sum of all observations.
     pub sum: f64,
     /// The number of observations.
@@ -86,7 +86,7 @@ impl Histogram {
     pub fn new(classic_buckets: Option<&Buckets>, native: Option<NativeHistogram>) -> Self {
         let buckets = classic_buckets.map_or(0, |buckets| buckets.labels.len());
         Self {
-            counts: SmallVec::from_elem(0.0, buckets),
+            counts: std::iter::repeat_n(0.0, buckets).collect(),
             sum: 0.0,
             count: 0.0,
             native: native.map(Box::new),

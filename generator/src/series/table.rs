@@ -111,7 +111,7 @@ struct Entry {
     labels: Vec<Label>,
     touched_unix_milli: i64,
     counters: [f64; COUNTERS_MAX],
-    histograms: SmallVec<[Histogram; 1]>,
+    histograms: SmallVec<Histogram, 1>,
     /// When each metric began to count; 0 until it is first sent.
     since_unix_milli: [i64; METRICS_MAX],
 }

@@ -584,7 +584,7 @@ fn links_to_missing_producers_leave_room_for_calls() {
 /// The expected edges come from the list of calls alone, whatever the order of arrival.
 #[test]
 fn each_server_span_is_a_call_unless_a_policy_excludes_either_side() {
-    use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+    use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
     let seed = skein_testkit::random::seed("each_server_span_is_a_call");
     let mut random = StdRng::seed_from_u64(seed);
     let hidden = json!([{ "key": "resource.service.name", "value": "hidden" }]);

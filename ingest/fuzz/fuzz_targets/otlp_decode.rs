@@ -1,6 +1,7 @@
 //! Checks that no bytes make `decode` panic, and that it finds as many spans as `check` has counted
 //! in the same request.
 #![no_main]
+#![allow(clippy::unwrap_used)]
 
 use libfuzzer_sys::fuzz_target;
 use skein_source::MemorySource;

@@ -88,7 +88,7 @@ impl Covered {
         let search = || {
             let blocks = self.blocks.get(tenant).map_or(&[][..], Vec::as_slice);
             if is_covered(blocks, &self.log, head_block, position.segment) {
-                return vec![0..=u64::MAX];
+                return std::iter::once(0..=u64::MAX).collect();
             }
             let name = records_name(&self.log, head_block);
             let ranges = blocks.iter().flat_map(|block| &block.wal);

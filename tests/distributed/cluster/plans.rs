@@ -271,16 +271,14 @@ async fn explain_shows_the_cost_of_each_node_of_each_worker() {
     let scanned: Vec<u64> = scans.iter().flat_map(|line| counts(line, "spans_scanned=")).collect();
     assert_eq!(scans.len(), 3, "three workers:\n{text}");
     assert_eq!(counts(&text, " spans: "), [scanned.iter().sum::<u64>()], "the sum of all\n{text}");
-    for worker in 0..3 {
+    for (worker, node) in cluster.nodes[..3].iter().enumerate() {
         let at_least = (1..=TRACES)
             .filter(|&trace| !is_split(trace) && places(trace, 1) == [Place::Live(worker)])
             .count() as u64
             * SPANS;
         let shard = text
             .split("\n\n")
-            .find(|shard| {
-                shard.starts_with(&format!("ShardExec: worker={}", cluster.nodes[worker].url))
-            })
+            .find(|shard| shard.starts_with(&format!("ShardExec: worker={}", node.url)))
             .unwrap();
         // A scan that has read nothing shows no counts.
         let read = counts(shard, "spans_scanned=").first().copied().unwrap_or_default();

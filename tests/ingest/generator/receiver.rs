@@ -168,7 +168,7 @@ impl Received {
 fn labels(request: &Request, refs: &[u32]) -> Vec<(String, String)> {
     assert!(refs.len().is_multiple_of(2));
     let text = |at: u32| request.symbols[at as usize].clone();
-    refs.chunks_exact(2).map(|pair| (text(pair[0]), text(pair[1]))).collect()
+    refs.as_chunks::<2>().0.iter().map(|pair| (text(pair[0]), text(pair[1]))).collect()
 }
 
 #[derive(Default)]

@@ -83,7 +83,8 @@ fn generate(random: &mut Random, rounds: usize) -> (Vec<Round>, Vec<Span>) {
                 fields["attributes"] = pairs(&entries);
             }
             for request in 0..1 + usize::from(random.one_in(3)) {
-                all[round(random)].records[request].push(record(&span, fields.clone()));
+                let records = &mut all[round(random)].records;
+                records[request].push(record(&span, fields.clone()));
             }
             attributes.extend([attribute("log.body", text(&body)), integer("skein.log", 0)]);
             attributes.push(integer("log.severity_number", 17));

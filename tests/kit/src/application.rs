@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use skein_proto::otlp::{
     common::v1::any_value,
     trace::v1::{self, span::SpanKind as Kind},

@@ -21,6 +21,9 @@
 //! `skein-source`: a change to it would rebuild them all.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
 
+// Only its choice of features is needed.
+use skein_libraries as _;
+
 pub mod application;
 pub mod effort;
 pub mod faults;

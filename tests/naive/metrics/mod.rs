@@ -31,7 +31,7 @@ use std::{marker::PhantomData, panic::AssertUnwindSafe, sync::Arc};
 use answer::{Expected, Outcome};
 use futures::FutureExt;
 use queries::MetricsQueries;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 pub use rollups::RollupCase;
 use skein_base::tenant::TenantId;
 use skein_query::{MetricsRequest, QueryService};

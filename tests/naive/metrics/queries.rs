@@ -1,7 +1,7 @@
 //! Random metrics queries: every function, grouping, step over finished series and operator, and
 //! queries that the language refuses.
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skein_traceql::{
     Aggregate, AggregateFilter, ArithOp, AttributeScope as Scope, FieldExpr as E, FieldRef,
     Intrinsic as I, MetricsExpr, MetricsFunction, OverTime, Pipeline, SecondStage, SpansetExpr,

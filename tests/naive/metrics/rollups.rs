@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
 use skein_query::{MetricsRequest, QueryService};
 use skein_testkit::effort::scaled;

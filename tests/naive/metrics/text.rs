@@ -1,6 +1,6 @@
 //! A metrics query as text.
 
-use rand::Rng;
+use rand::RngExt;
 use skein_traceql::{ArithOp, MetricsExpr, MetricsFunction, SecondStage, Static};
 
 use crate::naive::{text::Writer, traces::once_in};

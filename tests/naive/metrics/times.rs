@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skein_base::time::intervals::Intervals;
 
 use crate::naive::traces::{Dataset, once_in, one};

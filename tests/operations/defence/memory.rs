@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, future::join_all, stream};
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use serde_json::{Value, json};
 use skein_bucket::s3::{Bucket, Faults, Rules};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use skein_bucket::s3::Bucket;
 
 pub const MANIFESTS: &str = "@catalog/roots/";

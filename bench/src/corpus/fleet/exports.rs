@@ -6,7 +6,7 @@ use std::{
 };
 
 use prost::Message;
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     resource::v1::Resource,

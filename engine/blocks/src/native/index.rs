@@ -654,17 +654,10 @@ fn parse_traces(bytes: &[u8], starts: &[u8]) -> Result<TraceIndex> {
     }
     let (ids, rest) = bytes[8..].split_at(count * 16);
     let (first, rows) = rest.split_at(count * 4);
-    let numbers = |bytes: &[u8]| {
-        bytes
-            .chunks_exact(4)
-            .map(|part| u32::from_le_bytes(part.try_into().expect("four bytes")))
-            .collect()
-    };
+    let numbers =
+        |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
     Ok(TraceIndex {
-        ids: ids
-            .chunks_exact(16)
-            .map(|part| u128::from_le_bytes(part.try_into().expect("sixteen bytes")))
-            .collect(),
+        ids: ids.as_chunks().0.iter().copied().map(u128::from_le_bytes).collect(),
         first: numbers(first),
         rows: numbers(rows),
         starts: parse_deltas(starts, count)?,

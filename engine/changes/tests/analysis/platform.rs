@@ -3,7 +3,7 @@
 
 use std::{f64::consts::TAU, ops::Range};
 
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use skein_changes::{Key, Kind, Origin, OriginType, Value};
 
 use super::store::{Store, Stored};

@@ -5,7 +5,7 @@
 
 use std::{f64::consts::TAU, ops::Range};
 
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use skein_changes::{Key, Kind, SpanId, TraceId, Value};
 
 use super::store::{Store, Stored};

@@ -19,8 +19,7 @@ pub(super) async fn read(
 ) -> Result<Vec<u64>> {
     let Some(section) = segment.suspects else { return Ok(Vec::new()) };
     let bytes = segments.bytes(tenant, segment, section).await?;
-    let hash = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-    Ok(bytes.chunks_exact(8).map(hash).collect())
+    Ok(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// Appends the section with `hashes`, which must ascend. Returns None if there are none.

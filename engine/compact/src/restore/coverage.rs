@@ -275,7 +275,7 @@ impl<'a> Coverage<'a> {
                         continue;
                     };
                     best[row] = best[row].max(Some(sample_rate));
-                    of_peers[row] = of_peers[row].max(Some(sample_rate).filter(|_| is_peer));
+                    of_peers[row] = of_peers[row].max(is_peer.then_some(sample_rate));
                 }
             }
         }

@@ -128,7 +128,7 @@ impl Barrier {
         self.awaited = Some(awaited);
         if is_ready {
             // Without rules, the rollup expires with the blocks.
-            let next = Some(segment.id).filter(|_| !pass.settings.keep.is_empty());
+            let next = (!pass.settings.keep.is_empty()).then_some(segment.id);
             if if_readable(pass.segments().bytes(pass.id, &segment, segment.blocks).await)?
                 .is_none()
             {

@@ -218,7 +218,7 @@ fn of_hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
         return None;
     }
     let (mut id, mut wrong) = ([0; N], 0);
-    for (byte, pair) in id.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in id.iter_mut().zip(digits.as_chunks::<2>().0) {
         let (high, low) = (DIGITS[usize::from(pair[0])], DIGITS[usize::from(pair[1])]);
         wrong |= (high | low) & 0xf0;
         *byte = high << 4 | low & 15;

@@ -3,7 +3,7 @@
 
 use arrow::{array::AsArray, compute::concat};
 use prost::Message;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_proto::otlp::common::v1::{AnyValue, KeyValue, any_value::Value as Sent};
 
 use super::*;

@@ -143,7 +143,7 @@ const NONE: usize = usize::MAX;
 struct Message {
     /// The places of its own fields in the request. Most messages have one before and one after
     /// their spans.
-    fields: SmallVec<[Range<usize>; 2]>,
+    fields: SmallVec<Range<usize>, 2>,
     /// The total length of `fields`.
     bytes: usize,
 }

@@ -114,7 +114,7 @@ impl Chunk {
 
 impl Slot {
     pub(super) fn serials(&self) -> Ranges {
-        self.serials.chunks_exact(2).map(|pair| pair[0]..pair[1]).collect()
+        self.serials.as_chunks().0.iter().map(|&[start, end]| start..end).collect()
     }
 
     /// Returns the slot with the blocks of both.

@@ -191,7 +191,7 @@ impl Bits {
             }
             let (mut left, mut word) = (places, 0);
             while own != 0 {
-                word |= left & left.wrapping_neg() & (own & 1).wrapping_neg();
+                word |= left.isolate_lowest_one() & (own & 1).wrapping_neg();
                 (own, left) = (own >> 1, left & (left - 1));
             }
             word
@@ -217,7 +217,7 @@ pub(super) fn value_places(present: &Bits, keep: &Bits) -> Vec<u32> {
     for (&present, &keep) in present.words().iter().zip(keep.words()) {
         let mut left = present & keep;
         while left != 0 {
-            let below = (left & left.wrapping_neg()) - 1;
+            let below = left.isolate_lowest_one() - 1;
             places.push(before + (present & below).count_ones());
             left &= left - 1;
         }

@@ -7,7 +7,7 @@ use std::{ops::Deref, time::Duration};
 
 use parking_lot::Mutex;
 use prost::Message;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skein_base::{clock::SystemClock, time::Window};
 use skein_catalog::{Catalog, meta::write_meta};
 use skein_compact::{
