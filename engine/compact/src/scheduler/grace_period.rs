@@ -159,7 +159,11 @@ impl GracePeriod {
                 }
             }
         }
-        self.stored.is_some() && !self.awaits_checkpoint()
+        // A checkpoint waits for the repair of the manifest, or it would lack the exact counts.
+        let is_postponed = self.grace().is_some_and(|it| !it.has_checkpoint)
+            && has_manifest
+            && pass.view().manifest.is_none();
+        self.stored.is_some() && !self.awaits_checkpoint() && !is_postponed
     }
 
     async fn read_record(&mut self, pass: &Pass<'_>, is_new_cycle: bool) -> Result<()> {
@@ -244,47 +248,19 @@ impl GracePeriod {
             grace = Some(new_grace(pass, None));
             tracing::warn!(tenant = %pass.id, "an unusually large share of the tenant is due for downsampling at once, so deleted blocks stay for a day; if this is a mistake, correct the clock and run skein restore");
         }
-        let ending =
-            grace.as_mut().and_then(|grace| self.advance_grace(pass, grace, &view, &policy));
+        let ending = grace.as_mut().and_then(|it| advance_grace(pass, it, &view, &policy));
+        if let Some(grace) = grace.as_mut().filter(|it| ending.is_none() && !it.has_checkpoint)
+            && (view.manifest.is_some() || !has_manifest)
+            && may_lose(pass, &view, grace.previous.as_ref(), &policy)
+        {
+            grace.has_checkpoint = true;
+            (self.checkpoint, self.is_fallback) = (Some(Checkpoint::of(&view, now)), false);
+        }
         let is_reviewed = was_reviewed || grace.as_ref().is_some_and(|it| it.has_checkpoint);
         self.record = Some(Record { policy, grace, is_reviewed });
         if let Some(reason) = ending {
             self.end_grace(pass, reason);
         }
-    }
-
-    /// Takes the checkpoint when it is due. Returns the reason if the grace period ends.
-    fn advance_grace(
-        &mut self,
-        pass: &Pass<'_>,
-        grace: &mut Grace,
-        view: &TenantBlocks,
-        policy: &Policy,
-    ) -> Option<&'static str> {
-        let now = pass.now();
-        // A clock that was wrong at the change must not prolong the period.
-        grace.since_unix_nano = grace.since_unix_nano.min(now);
-        // An unfinished restore needs the checkpoint.
-        let may_end = pass.may_expire && pass.restore_idle().is_none();
-        if may_end && now - grace.since_unix_nano >= nanos(GRACE_PERIOD) {
-            return Some("a day has passed");
-        }
-        if (pass.parts.is_disk_full)() {
-            return Some("the disk is full");
-        }
-        let is_restored = std::mem::take(&mut grace.is_restored);
-        let is_put_back = match &grace.previous {
-            Some(previous) => previous.losses(policy).is_empty(),
-            None => is_restored && !is_overdue(pass, view),
-        };
-        if is_put_back && (is_restored || !grace.has_checkpoint) {
-            return Some("the earlier settings are back");
-        }
-        if !grace.has_checkpoint && may_lose(pass, view, grace.previous.as_ref(), policy) {
-            grace.has_checkpoint = true;
-            (self.checkpoint, self.is_fallback) = (Some(Checkpoint::of(view, now)), false);
-        }
-        None
     }
 
     fn end_grace(&mut self, pass: &Pass<'_>, reason: &str) {
@@ -371,6 +347,33 @@ impl GracePeriod {
         }
         Ok(())
     }
+}
+
+/// Returns the reason if the grace period ends.
+fn advance_grace(
+    pass: &Pass<'_>,
+    grace: &mut Grace,
+    view: &TenantBlocks,
+    policy: &Policy,
+) -> Option<&'static str> {
+    let now = pass.now();
+    // A clock that was wrong at the change must not prolong the period.
+    grace.since_unix_nano = grace.since_unix_nano.min(now);
+    // An unfinished restore needs the checkpoint.
+    let may_end = pass.may_expire && pass.restore_idle().is_none();
+    if may_end && now - grace.since_unix_nano >= nanos(GRACE_PERIOD) {
+        return Some("a day has passed");
+    }
+    if (pass.parts.is_disk_full)() {
+        return Some("the disk is full");
+    }
+    let is_restored = std::mem::take(&mut grace.is_restored);
+    let is_put_back = match &grace.previous {
+        Some(previous) => previous.losses(policy).is_empty(),
+        None => is_restored && !is_overdue(pass, view),
+    };
+    (is_put_back && (is_restored || !grace.has_checkpoint))
+        .then_some("the earlier settings are back")
 }
 
 /// Begins a grace period anew if a process with a shorter retention has begun it. Nobody may have watched
