@@ -124,8 +124,8 @@ pub async fn force_commit(store: &dyn ObjectStore, tenant: &TenantId, id: BlockI
     records::write(store, &decision_path(tenant, id), &stored).await
 }
 
-/// Writes a committed request and its decision again if they are damaged, since ingesters need both to
-/// [discard its spans](crate::erased). Returns true if it has written one. Cost: two reads. Errors:
+/// Writes a committed request and its decision again unless both are sound and say so, since ingesters need
+/// them to [discard its spans](crate::erased). Returns true if it has written one. Cost: two reads. Errors:
 /// those of the store.
 pub async fn repair_committed(
     store: &dyn ObjectStore,

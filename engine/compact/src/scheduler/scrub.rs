@@ -11,14 +11,14 @@ use async_trait::async_trait;
 use object_store::path::Path;
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
-use skein_base::{
-    clock::nanos,
-    error::{ErrorKind, Result},
-};
+use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{manifest::catalog_prefix, records, tenants::is_forbidden};
 
 use super::Shared;
-use crate::verify::{Depth, Finding, Item, Meter, ObjectKind, Problem, Verifier};
+use crate::{
+    backoff::is_within,
+    verify::{Depth, Finding, Item, Meter, ObjectKind, Problem, Verifier},
+};
 
 /// A new scheduler has more urgent work, and a process in a crash loop should not scrub at all.
 const START_DELAY: Duration = Duration::from_secs(600);
@@ -108,7 +108,7 @@ impl Shared {
         };
         loop {
             let Progress { started_unix_nano, position, .. } = &scrubber.progress;
-            if (position.is_some() || scrubber.has_passed(interval, *started_unix_nano))
+            if (position.is_some() || !is_within(Some(*started_unix_nano), interval, self.now()))
                 && let Err(error) = scrubber.pass().await
             {
                 tracing::warn!(%error, "the scrubber failed to list objects, and will retry");
@@ -139,11 +139,6 @@ impl Shared {
 }
 
 impl Scrubber<'_> {
-    /// Also true if the clock was set back by as much.
-    fn has_passed(&self, time: Duration, since_unix_nano: u64) -> bool {
-        self.shared.now().abs_diff(since_unix_nano) >= nanos(time)
-    }
-
     /// Begins or continues a pass, and completes it. Errors: those of listings.
     async fn pass(&mut self) -> Result<()> {
         if self.progress.position.is_none() {
@@ -188,7 +183,7 @@ impl Scrubber<'_> {
             self.verify(&item).await;
             self.progress.position = position;
             self.recheck_if_due().await;
-            if self.has_passed(SAVE_EVERY, self.saved_unix_nano) {
+            if !is_within(Some(self.saved_unix_nano), SAVE_EVERY, self.shared.now()) {
                 self.save().await;
             }
         }
@@ -240,7 +235,7 @@ impl Scrubber<'_> {
     async fn recheck_if_due(&mut self) {
         let every = RECHECK_EVERY.min(self.shared.parts.settings.scrub_interval);
         // The caller's pause and the wall clock may differ by a little.
-        if !self.has_passed(every - every / 10, self.rechecked_unix_nano) {
+        if is_within(Some(self.rechecked_unix_nano), every - every / 10, self.shared.now()) {
             return;
         }
         let before = self.progress.corrupt.clone();
