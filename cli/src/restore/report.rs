@@ -81,7 +81,7 @@ pub(super) fn text(tenant: &TenantId, report: &Report, is_done: bool) -> String 
     if report.estimated_segments > 0 {
         let segments = count(report.estimated_segments, "index segment");
         let text = format!(
-            "{segments} with downsampled spans will lose their rollups, since the restore adds spans that these count. Metrics of those days become estimates, unless the source has all their spans"
+            "the exact counts of {segments} with downsampled spans cannot be kept or restored. Metrics of those days become estimates, unless the source has all their spans"
         );
         lines.push(("warning", text));
     }

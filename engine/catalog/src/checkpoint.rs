@@ -47,6 +47,11 @@ impl Checkpoint {
         self.manifest.iter().flat_map(|manifest| &manifest.segments).any(|own| own.id == segment)
     }
 
+    /// Returns true if the work of an open deletion or mask on the indexed blocks was done before.
+    pub fn is_clean_of(&self, deletion: BlockId) -> bool {
+        self.manifest.iter().flat_map(|it| &it.segments).all(|it| it.clean_of.contains(&deletion))
+    }
+
     /// Returns the manifest with the ids that repairs have since given to its segments, which are
     /// those of their copies among `current`.
     pub fn repaired_like(&self, current: &[Arc<IndexSegment>]) -> Option<Manifest> {

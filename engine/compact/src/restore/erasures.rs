@@ -22,6 +22,7 @@ use skein_base::{
 use skein_catalog::{
     BlockMeta,
     cancellation::{self, Decision},
+    checkpoint::Checkpoint,
     deletions::{self, Action, Deletion, State},
     ranges::Ranges,
     records,
@@ -103,9 +104,9 @@ struct Found {
 }
 
 impl Erasures {
-    /// `checkpoint_unix_nano` is the time of the source's manifest if there is no backup. Errors:
-    /// those of the stores; `Data` for a corrupt open request; `Invalid` if one cannot be undone.
-    pub(super) async fn read(context: &Context, checkpoint_unix_nano: Option<u64>) -> Result<Self> {
+    /// `checkpoint` has the source's manifest if there is no backup. Errors: those of the stores;
+    /// `Data` for a corrupt open request; `Invalid` if one cannot be undone.
+    pub(super) async fn read(context: &Context, checkpoint: Option<&Checkpoint>) -> Result<Self> {
         let (store, tenant) = (&*context.store, &context.tenant);
         let mut erasures = Self { allows_rollback: true, ..Self::default() };
         let mut own = read_all(store, tenant, context.cancelled.is_none()).await?;
@@ -131,7 +132,7 @@ impl Erasures {
         let all: Vec<Listed> = stream::iter(reads).buffered(BLOCKS_AT_ONCE).try_collect().await?;
         for (id, hashes) in known.into_iter().zip(all) {
             let pair = (own.remove(&id), saved.remove(&id));
-            erasures.add(context, id, pair, hashes, checkpoint_unix_nano).await?;
+            erasures.add(context, id, pair, hashes, checkpoint).await?;
         }
         Ok(erasures)
     }
@@ -142,7 +143,7 @@ impl Erasures {
         id: BlockId,
         (own, saved): (Option<Found>, Option<Found>),
         hashes: Listed,
-        checkpoint_unix_nano: Option<u64>,
+        checkpoint: Option<&Checkpoint>,
     ) -> Result<()> {
         let tenant = &context.tenant;
         let is_named = matches!(&context.options.undo, Undo::Only(ids) if ids.contains(&id));
@@ -193,7 +194,8 @@ impl Erasures {
                 self.to_cancel.push(id);
             }
             // Queries no longer hide the traces of a rewritten mask.
-            self.allows_rollback &= !is_mask || is_saved_open;
+            self.allows_rollback &=
+                !is_mask || is_saved_open || checkpoint.is_some_and(|it| it.is_clean_of(id));
             if !is_mask {
                 let traces = Listed::Ids(deletion.traces.clone());
                 self.filters.push(Filter { id, traces, until_unix_nano: u64::MAX });
@@ -214,7 +216,7 @@ impl Erasures {
         if let Some(undo) = &receipt.undo {
             // The source may have the state before the undo.
             let is_later =
-                checkpoint_unix_nano.is_some_and(|at| undo.finished_unix_nano >= Some(at));
+                checkpoint.is_some_and(|it| undo.finished_unix_nano >= Some(it.taken_unix_nano));
             let is_stale = match &context.backup {
                 Some(backup) if is_saved_finished => {
                     match deletions::read(&**backup, tenant, id).await {

@@ -121,8 +121,8 @@ pub struct Report {
     pub stale_blocks: u64,
     /// The index segments whose exact rollups of downsampled spans come back.
     pub exact_segments: u64,
-    /// The index segments that lose their counts of downsampled spans. Metrics of their times may be
-    /// estimates afterwards, since nothing proves that all these spans are back.
+    /// The index segments whose counts of downsampled spans are dropped or not restored. Metrics of their
+    /// times may be estimates, since nothing proves that all these spans are back.
     pub estimated_segments: u64,
     /// The entries that are added to the list of kept traces.
     pub kept_traces: u64,

@@ -64,10 +64,10 @@ pub(super) async fn plan(context: &Context, state: &mut State) -> Result<Plan> {
         // Only a checkpoint is certain to have all blocks, so a backup needs a better reason.
         let is_better = report.estimated_segments > 0
             || context.backup.is_none() && (changes.needs_lock || is_premature(context, &survey));
-        if is_better || gained_segments(context, &survey, &survey.source) > 0 {
+        if is_better || missing_counts(context, &survey.source, &survey.target.index) > 0 {
             let Draft { changes: rollback, report: facts, .. } =
                 Planner::new(context, verdicts, &survey).run(true).await?;
-            let exact_segments = gained_segments(context, &survey, &rollback.index);
+            let exact_segments = missing_counts(context, &rollback.index, &survey.target.index);
             if exact_segments > 0
                 || is_better && facts.estimated_segments <= report.estimated_segments
             {
@@ -157,14 +157,14 @@ fn sound_manifest(index: &Index) -> Option<Manifest> {
     Some(manifest)
 }
 
-/// Returns the number of segments with exact counts that `index` has and the store lacks.
-fn gained_segments(context: &Context, survey: &Survey, index: &Index) -> u64 {
+/// Returns the number of segments with exact counts that `index` has and `other` lacks.
+fn missing_counts(context: &Context, index: &Index, other: &Index) -> u64 {
     let Some(manifest) = sound_manifest(index) else { return 0 };
-    let own = sound_manifest(&survey.target.index);
-    let longest = context.settings.longest_retention();
+    let (own, longest) = (sound_manifest(other), context.settings.longest_retention());
     let stays = |segment: &&Arc<IndexSegment>| {
-        context.options.ignores_retention
-            || !has_outlived(segment.first_arrival_unix_nano, longest, context.now())
+        context.options.seconds.as_ref().is_none_or(|it| segment.times.overlaps(it))
+            && (context.options.ignores_retention
+                || !has_outlived(segment.first_arrival_unix_nano, longest, context.now()))
     };
     manifest.counts_missing_in(own.as_ref()).into_iter().filter(stays).count() as u64
 }
@@ -183,8 +183,9 @@ fn segments_with_estimated_patches(before: &Index, after: &Index) -> u64 {
 /// Adds the facts that do not depend on the kind of plan.
 fn complete(context: &Context, survey: &Survey, changes: &Changes, report: &mut Report) {
     let erasures = &survey.erasures;
-    report.estimated_segments +=
-        segments_with_estimated_patches(&survey.target.index, &changes.index);
+    let left_behind = missing_counts(context, &survey.source, &changes.index);
+    report.estimated_segments = report.estimated_segments.max(left_behind)
+        + segments_with_estimated_patches(&survey.target.index, &changes.index);
     if report.estimated_segments == 0 && !changes.origins.is_empty() {
         report.warnings.push("metrics of the restored, downsampled days are estimates".to_owned());
     }

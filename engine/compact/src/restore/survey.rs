@@ -101,7 +101,7 @@ impl Survey {
             Some(backup) => backup.index.clone(),
             None => Index::read(store, tenant, manifest).await?,
         };
-        let erasures = Erasures::read(context, checkpoint.map(|it| it.taken_unix_nano)).await?;
+        let erasures = Erasures::read(context, checkpoint.as_deref()).await?;
         let problems = erasures.problems.clone();
         let mut survey = Self { problems, target, source, erasures, grace, ..Self::default() };
         if let Some(backup) = &backup {
