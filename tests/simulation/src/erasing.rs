@@ -230,6 +230,11 @@ impl Simulation {
     pub fn hide_masked_traces(&mut self) {
         let requests = self.tenants.iter_mut().flat_map(|tenant| &mut tenant.open);
         requests.for_each(|request| request.rewritten = None);
+        self.hide_reopened_masks();
+    }
+
+    /// Does the same for the finished masks that a move has opened again. A rollback makes them begin again.
+    pub fn hide_reopened_masks(&mut self) {
         self.change_finished_masks(true, Fate::Masked, Fate::Masking);
     }
 

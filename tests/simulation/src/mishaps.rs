@@ -306,8 +306,12 @@ impl Simulation {
         let answer =
             self.run(async |_| cancel(&*store, &tenant, first.id, None, now).await.unwrap());
         let mut second = Request { id, requested: self.now(), ..first.clone() };
+        let is_accepted = matches!(answer, Some(Cancel::Accepted(_)));
+        if is_accepted {
+            self.hide_reopened_masks();
+        }
         let tenant = self.tenant_mut();
-        if matches!(answer, Some(Cancel::Accepted(_))) {
+        if is_accepted {
             tenant.open.clear();
             // All other traces of the user must stay deleted.
             for trace in tenant

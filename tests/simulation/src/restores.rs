@@ -269,6 +269,7 @@ impl Simulation {
                 let tenant = self.tenant_mut();
                 tenant.open.last_mut().unwrap().is_cancelled = true;
                 tenant.set_fate(&user, Fate::Undecided, |_| true);
+                self.hide_reopened_masks();
             }
             Ok(Cancel::TooLate) => self.note("  too late"),
             Ok(Cancel::Unknown) => panic!("request {id} is unknown"),

@@ -174,11 +174,19 @@ pub enum Script {
     LostMetaAndIndex,
     /// A request is corrupt when it becomes final, and its spans are sent again right after its end.
     CorruptFinalRequest,
+    /// The retention is reduced while a lost manifest cannot be written again.
+    MistakeWithLostManifest,
+    /// A restore reverts to a checkpoint that an open mask has already rewritten.
+    MistakeUndoneBesideMask,
+    /// A later mask keeps a restore from reverting to the manifest with the exact counts.
+    MistakeUndoneBesideLaterMask,
+    /// A cancellation makes a finished mask begin again, which a move has reopened.
+    CancellationBesideReopenedMask,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 77] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -252,6 +260,10 @@ impl Script {
         Self::UnlistedTraceWithResentSpans,
         Self::LostMetaAndIndex,
         Self::CorruptFinalRequest,
+        Self::MistakeWithLostManifest,
+        Self::MistakeUndoneBesideMask,
+        Self::MistakeUndoneBesideLaterMask,
+        Self::CancellationBesideReopenedMask,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -297,6 +309,10 @@ impl Script {
             Self::UnlistedTraceWithResentSpans => faults::unlist_oversized_trace(world),
             Self::LostMetaAndIndex => faults::lose_meta_and_index(world),
             Self::CorruptFinalRequest => erasures::corrupt_final_request(world),
+            Self::MistakeWithLostManifest => undo::err_with_lost_manifest(world),
+            Self::MistakeUndoneBesideMask => undo::undo_mistake_beside_mask(world, false),
+            Self::MistakeUndoneBesideLaterMask => undo::undo_mistake_beside_mask(world, true),
+            Self::CancellationBesideReopenedMask => undo::cancel_beside_reopened_mask(world),
             Self::MoveWithErasures => {
                 take(
                     world,

@@ -14,10 +14,69 @@ use crate::{
     model::Policy,
     restores::Recovery,
     steps::{Nanos, Step},
-    time::{DAY, HOUR, MINUTE},
+    time::{DAY, HOUR, MINUTE, SECOND},
     traffic::Traffic,
     world::Simulation,
 };
+
+const AN_HOUR: Policy = Policy { retention: HOUR, errors: None, sample: None, max_bytes: 0 };
+const MASK: Erasure = Erasure { is_mask: true, is_by_query: false, is_of_subject: true };
+
+fn downsample_some(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Errors), Send(Traffic::NoErrors), Index, PassRetention]);
+    world.take(Pass(Nanos(DAY)));
+    assert!(world.manifest().unwrap().counts_downsampled());
+}
+
+pub(super) fn err_with_lost_manifest(world: &mut Simulation) {
+    downsample_some(world);
+    // This block stays unindexed, and is the first to expire.
+    take(world, &[Step::Send(Traffic::NoErrors), Step::Flush]);
+    world.kill(2 * HOUR);
+    let is_lost =
+        |path: &str| path.starts_with("@catalog/roots/") || path.starts_with("@catalog/periods/");
+    world.bucket.state().objects.retain(|path, _| !is_lost(path));
+    world.bucket.state().failing_requests = Some(|it| it.starts_with("PUT @catalog/roots/"));
+    world.reload_with_mistake(AN_HOUR);
+    world.restart(0);
+    world.pass(HOUR);
+    world.bucket.state().failing_requests = None;
+    take(world, &[Step::Pass(Nanos(3 * HOUR)), Step::UndoMistake]);
+    assert!(world.reached.contains_key(&Situation::MistakeUndone));
+    assert!(world.manifest().unwrap().counts_downsampled(), "the exact counts are lost");
+}
+
+pub(super) fn undo_mistake_beside_mask(world: &mut Simulation, is_mask_later: bool) {
+    use Step::*;
+    downsample_some(world);
+    let mistake = [Mistake(AN_HOUR), Pass(Nanos(3 * HOUR)), Pass(Nanos(3 * HOUR))];
+    take(world, if is_mask_later { &mistake } else { &[] });
+    send_new_user(world);
+    take(world, &[Index, Erase(MASK), Index]);
+    take(world, if is_mask_later { &[] } else { &mistake });
+    world.take(UndoMistake);
+    assert!(world.reached.contains_key(&Situation::MistakeUndone));
+    // The model accepts estimates only after a warning.
+    assert_eq!(world.manifest().unwrap().counts_downsampled(), !is_mask_later);
+    take(world, &[Pass(Nanos(3 * HOUR)); 3]);
+    assert_eq!(world.tenant().erased.len(), 1);
+}
+
+pub(super) fn cancel_beside_reopened_mask(world: &mut Simulation) {
+    use Step::*;
+    send_new_user(world);
+    take(world, &[Index, Erase(MASK), Index, BeginMove]);
+    take(world, &[Pass(Nanos(3 * HOUR)); 3]);
+    assert_eq!(world.tenant().erased.len(), 1);
+    take(world, &[EndMove, Index]);
+    send_new_user(world);
+    take(world, &[Index, Erase(Erasure { is_mask: false, ..MASK }), Index]);
+    world.take(EraseAgainAndCancel);
+    take(world, &[Pass(Nanos(SECOND / 5)); 10]);
+    take(world, &[Pass(Nanos(3 * HOUR)), Recover]);
+    world.assert_erased_text_is_gone();
+}
 
 pub(super) fn hold_by_restore(world: &mut Simulation, is_resumed: bool) {
     use Step::*;
