@@ -38,9 +38,11 @@ pub const TIMER_SPEEDUP: u32 = 5;
 /// Returns the binary under test.
 pub fn binary() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
-    // Cargo puts test executables into `deps`, below the directory of the binary.
-    let built = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("skein");
-    PATH.get_or_init(|| std::env::var_os("SKEIN_TEST_BINARY").map_or_else(built, PathBuf::from))
+    PATH.get_or_init(|| {
+        let named =
+            ["SKEIN_TEST_BINARY", "CARGO_BIN_EXE_skein"].into_iter().find_map(std::env::var_os);
+        named.expect("run the tests with cargo, or set SKEIN_TEST_BINARY").into()
+    })
 }
 
 /// Returns the directory `tests` of the repository.
