@@ -293,7 +293,7 @@ export function* hour(roll, end, since, { checkouts = 0.3, pages = 0.5 } = {}) {
 export function* nightlyRun(roll, { start, traceId, count }) {
   const rootId = roll.hex(16);
   const root = { parent: -1, service: "batch", name: "nightly run", kind: 1, start: 0, end: 0 };
-  for (let sent = 1; sent < count; ) {
+  for (let sent = 1; sent < count;) {
     const spans = [root];
     while (spans.length < SPANS_AT_ONCE && sent < count) {
       const [first, before] = [spans.length, root.end];

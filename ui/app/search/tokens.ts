@@ -39,7 +39,7 @@ export function tokens(query: string): Token[] {
 
 function cut(query: string, pieces: [Token["kind"], RegExp][]): Token[] {
   const found: Token[] = [];
-  for (let at = 0; at < query.length; ) {
+  for (let at = 0; at < query.length;) {
     for (const [kind, piece] of pieces) {
       piece.lastIndex = at;
       const text = piece.exec(query)?.[0];

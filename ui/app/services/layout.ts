@@ -100,7 +100,7 @@ function withoutCircles<T extends Call>(names: string[], calls: T[]): T[] {
 /** The column of each service: one behind its last caller. */
 function columns(names: string[], calls: Call[]): Map<string, number> {
   const found = new Map(names.map((name) => [name, 0]));
-  for (let isChanged = true; isChanged; ) {
+  for (let isChanged = true; isChanged;) {
     isChanged = false;
     for (const { client, server } of calls) {
       const least = (found.get(client) ?? 0) + 1;

@@ -34,7 +34,7 @@ export async function failuresOf(id: string, spans: Spans, signal: AbortSignal):
  */
 export function originOf(spans: Spans, tree: Tree): number {
   if (spans.status[0] !== ERROR) return -1;
-  for (let span = 0; ; ) {
+  for (let span = 0; ;) {
     let next = -1;
     for (let child = span + 1; child < tree.after[span]; child = tree.after[child]) {
       // Spans of middleware often have no status, although the spans above and below them fail.

@@ -100,7 +100,7 @@ export function atOnce(spans: Spans, members: number[]): number {
   const starts = Float64Array.from(members, (span) => spans.start[span]).sort();
   const ends = Float64Array.from(members, (span) => spans.end(span)).sort();
   let [running, most, covered, summed, since] = [0, 0, 0, 0, 0];
-  for (let [start, end] = [0, 0]; end < ends.length; ) {
+  for (let [start, end] = [0, 0]; end < ends.length;) {
     if (start < starts.length && starts[start] < ends[end]) {
       if (running++ === 0) since = starts[start];
       most = Math.max(most, running);

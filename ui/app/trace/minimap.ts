@@ -37,7 +37,7 @@ export function drawMinimap(
     }
   }
   for (let at = 0; at < lanes; at++) {
-    for (let x = 0; x < width; ) {
+    for (let x = 0; x < width;) {
       const span = longest[at * width + x];
       let end = x + 1;
       while (end < width && longest[at * width + end] === span) end++;
