@@ -475,6 +475,29 @@ fn blocks_that_retention_has_removed_rightly_stay_away() {
 }
 
 #[test]
+fn a_restore_of_one_block_warns_only_of_the_counts_of_its_own_time() {
+    wait(async {
+        let world = aged_shop().await;
+        let (mut later, older) = (spans(81..=90, 1), live_blocks(&world).await);
+        for span in &mut later.resource_spans[0].scope_spans[0].spans {
+            span.start_time_unix_nano += nanos(DAY);
+            span.end_time_unix_nano += nanos(DAY);
+        }
+        world.write(&[later]).await;
+        let (backup, blocks) = (backup_of(&world), live_blocks(&world).await);
+        assert_eq!(blocks.len(), older.len() + 1);
+        for block in blocks {
+            let new = world.fork(false).with_store(Arc::new(InMemory::new()));
+            let id = BlockId::parse(block.split('/').nth(1).unwrap()).unwrap();
+            let options = RestoreOptions { blocks: vec![id], ..Default::default() };
+            let report = restore_with(&new, Some(&backup), options).await.unwrap();
+            assert!(report.spans > 0, "{report:?}");
+            assert_eq!(report.estimated_segments > 0, older.contains(&block), "{report:?}");
+        }
+    });
+}
+
+#[test]
 fn settings_that_retain_less_keep_the_files_for_a_day() {
     let mistakes: [fn(&mut TenantCompaction); 5] = [
         |own| own.block_retention = MINUTE,

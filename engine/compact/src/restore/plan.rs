@@ -64,10 +64,11 @@ pub(super) async fn plan(context: &Context, state: &mut State) -> Result<Plan> {
         // Only a checkpoint is certain to have all blocks, so a backup needs a better reason.
         let is_better = report.estimated_segments > 0
             || context.backup.is_none() && (changes.needs_lock || is_premature(context, &survey));
-        if is_better || missing_counts(context, &survey.source, &survey.target.index) > 0 {
+        let gained = |index: &Index| missing_counts(context, &survey, index, &survey.target.index);
+        if is_better || gained(&survey.source) > 0 {
             let Draft { changes: rollback, report: facts, .. } =
                 Planner::new(context, verdicts, &survey).run(true).await?;
-            let exact_segments = missing_counts(context, &rollback.index, &survey.target.index);
+            let exact_segments = gained(&rollback.index);
             if exact_segments > 0
                 || is_better && facts.estimated_segments <= report.estimated_segments
             {
@@ -158,11 +159,12 @@ fn sound_manifest(index: &Index) -> Option<Manifest> {
 }
 
 /// Returns the number of segments with exact counts that `index` has and `other` lacks.
-fn missing_counts(context: &Context, index: &Index, other: &Index) -> u64 {
+fn missing_counts(context: &Context, survey: &Survey, index: &Index, other: &Index) -> u64 {
     let Some(manifest) = sound_manifest(index) else { return 0 };
     let (own, longest) = (sound_manifest(other), context.settings.longest_retention());
     let stays = |segment: &&Arc<IndexSegment>| {
         context.options.seconds.as_ref().is_none_or(|it| segment.times.overlaps(it))
+            && survey.named_seconds.as_ref().is_none_or(|it| segment.times.meets(it))
             && (context.options.ignores_retention
                 || !has_outlived(segment.first_arrival_unix_nano, longest, context.now()))
     };
@@ -183,7 +185,7 @@ fn segments_with_estimated_patches(before: &Index, after: &Index) -> u64 {
 /// Adds the facts that do not depend on the kind of plan.
 fn complete(context: &Context, survey: &Survey, changes: &Changes, report: &mut Report) {
     let erasures = &survey.erasures;
-    let left_behind = missing_counts(context, &survey.source, &changes.index);
+    let left_behind = missing_counts(context, survey, &survey.source, &changes.index);
     report.estimated_segments = report.estimated_segments.max(left_behind)
         + segments_with_estimated_patches(&survey.target.index, &changes.index);
     if report.estimated_segments == 0 && !changes.origins.is_empty() {

@@ -48,6 +48,8 @@ pub(super) struct Survey {
     pub(super) source: Index,
     /// In the order in which they are preferred.
     pub(super) candidates: Vec<Candidate>,
+    /// The times of the blocks that the operator has named, if any.
+    pub(super) named_seconds: Option<Ranges>,
     pub(super) erasures: Erasures,
     pub(super) repairs: BTreeMap<BlockId, Repair>,
     /// The live blocks of the store that are corrupt, and that the backup lacks. Each has the reason.
@@ -217,15 +219,13 @@ impl Survey {
             is_live: false,
             is_indexed: false,
         });
-        let named = context.options.blocks.iter();
-        let named: Ranges = named
-            .filter_map(|&id| self.target.meta(id).or(source.meta(id)))
-            .map(|it| it.seconds())
-            .collect();
+        let blocks = &context.options.blocks;
+        let named = blocks.iter().filter_map(|&id| self.target.meta(id).or(source.meta(id)));
+        self.named_seconds = (!blocks.is_empty()).then(|| named.map(|it| it.seconds()).collect());
         let is_wanted = |Candidate { block: Block { meta, .. }, .. }: &Candidate| {
             meta.parts.is_empty()
                 && context.is_in_window(meta)
-                && (context.options.blocks.is_empty() || named.overlaps(&meta.seconds()))
+                && self.named_seconds.as_ref().is_none_or(|it| it.overlaps(&meta.seconds()))
         };
         let mut candidates: Vec<Candidate> = live.chain(obsolete).filter(is_wanted).collect();
         // A copy has a higher level than its original. It is larger, and has the masks of its time.
@@ -292,21 +292,19 @@ async fn check_target(
     verdicts: &mut Verdicts,
     target: &Inventory,
 ) -> Result<()> {
-    let metas = target.live.values().map(|block| block.meta.clone());
-    let metas: Vec<Arc<BlockMeta>> =
-        metas.filter(|meta| is_asked(context, meta.id) && context.is_in_window(meta)).collect();
+    let is_checked = |meta: &BlockMeta| is_asked(context, meta.id) && context.is_in_window(meta);
+    let mut metas = Vec::from_iter(target.live.values().map(|block| block.meta.clone()));
+    metas.retain(|meta| is_checked(meta));
     verdicts.verify(context, Side::Target, &metas).await?;
 
     let (index, mut reads) = (&target.index, Vec::new());
     let is_published =
         |serial| index.manifest.as_ref().is_some_and(|it| !it.unpublished.contains(serial));
-    for block in index.blocks.values() {
+    for block in index.blocks.values().filter(|it| is_published(it.serial) && is_checked(&it.meta))
+    {
         let id = block.meta.id;
-        if is_published(block.serial) && is_asked(context, id) && context.is_in_window(&block.meta)
-        {
-            let read = read_meta(&*context.store, &context.tenant, id);
-            reads.push(read.map(move |it| (id, it)).boxed());
-        }
+        let read = read_meta(&*context.store, &context.tenant, id);
+        reads.push(read.map(move |it| (id, it)).boxed());
     }
     let mut results = stream::iter(reads).buffered(BLOCKS_AT_ONCE);
     while let Some((id, meta)) = results.next().await {
