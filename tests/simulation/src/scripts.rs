@@ -182,11 +182,15 @@ pub enum Script {
     MistakeUndoneBesideLaterMask,
     /// A cancellation makes a finished mask begin again, which a move has reopened.
     CancellationBesideReopenedMask,
+    /// A move brings back an expired block, half of whose traces have had late spans.
+    MoveWithExpiredBlockOfPatchedTraces,
+    /// Like `MoveWithExpiredBlockOfPatchedTraces`, but the block has yet to be downsampled again.
+    MoveWithOldBlockOfPatchedTraces,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 77] = [
+    pub const ALL: [Self; 79] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -264,6 +268,8 @@ impl Script {
         Self::MistakeUndoneBesideMask,
         Self::MistakeUndoneBesideLaterMask,
         Self::CancellationBesideReopenedMask,
+        Self::MoveWithExpiredBlockOfPatchedTraces,
+        Self::MoveWithOldBlockOfPatchedTraces,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -313,6 +319,10 @@ impl Script {
             Self::MistakeUndoneBesideMask => undo::undo_mistake_beside_mask(world, false),
             Self::MistakeUndoneBesideLaterMask => undo::undo_mistake_beside_mask(world, true),
             Self::CancellationBesideReopenedMask => undo::cancel_beside_reopened_mask(world),
+            Self::MoveWithExpiredBlockOfPatchedTraces => {
+                undo::bring_back_patched_block(world, 19 * DAY)
+            }
+            Self::MoveWithOldBlockOfPatchedTraces => undo::bring_back_patched_block(world, 9 * DAY),
             Self::MoveWithErasures => {
                 take(
                     world,

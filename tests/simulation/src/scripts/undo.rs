@@ -381,3 +381,20 @@ pub(super) fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool)
     assert!(world.tenant().open.is_empty() && world.tenant().erased.is_empty());
     assert!(world.manifest().unwrap().counts_downsampled());
 }
+
+/// Brings back a block of this `age`, after half of its traces have moved to a patch with late spans.
+pub(super) fn bring_back_patched_block(world: &mut Simulation, age: u64) {
+    use Step::*;
+    let stages = Policy { sample: Some((12 * DAY, 0.25)), ..KEEPING_ERRORS };
+    take(world, &[SetPolicy(stages), Send(Traffic::Errors), Send(Traffic::Errors), Index]);
+    world.take(Pass(Nanos(age)));
+    let mut patched = Vec::from_iter(world.tenant().traces.keys().copied());
+    let others = patched.split_off(patched.len() / 2);
+    world.send_late_to(&patched, true);
+    take(world, &[Index, BeginMove, Pass(Nanos(4 * DAY))]);
+    // While a tenant keeps a trace, even its expired blocks are indexed.
+    world.change_kept(patched[0], Some(world.now() + 6 * DAY));
+    take(world, &[EndMove, Pass(Nanos(24 * DAY - age))]);
+    let traces = &world.tenant().traces;
+    assert!(traces.contains_key(&patched[0]) && others.iter().all(|id| !traces.contains_key(id)));
+}

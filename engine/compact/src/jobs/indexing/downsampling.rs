@@ -167,13 +167,9 @@ impl Downsampling {
             {
                 return Ok(None);
             }
-            let visible = std::iter::once(0..holder.meta.total_spans)
-                .collect::<Ranges>()
-                .without(&holder.hidden);
-            rows.push((
-                holder.meta.clone(),
-                visible.without(taken.get(&at).unwrap_or(&Ranges::default())),
-            ));
+            let all: Ranges = std::iter::once(0..holder.meta.total_spans).collect();
+            let others = holder.hidden.with(taken.get(&at).unwrap_or(&Ranges::default()));
+            rows.push((holder.meta.clone(), all.without(&others)));
         }
         let serials = Ranges::of(plan.holders.iter().filter_map(|&at| holders[at].serial));
         let writer = DiscardedWriter {

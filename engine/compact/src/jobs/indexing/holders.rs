@@ -94,9 +94,9 @@ impl Holders {
         &self.all[..self.new_count]
     }
 
-    /// Returns the time at which the newest new block was written. None if there is no new block.
-    pub(super) fn last_arrival_unix_nano(&self) -> Option<u64> {
-        self.new_blocks().iter().map(|holder| holder.meta.created_unix_nano).max()
+    /// Returns the arrival of a patch with rows of `sources`: that of the newest of these and the new blocks.
+    pub(super) fn patch_arrival<'a>(&'a self, sources: impl Iterator<Item = &'a Holder>) -> u64 {
+        sources.chain(self.new_blocks()).map(|it| it.meta.created_unix_nano).max().unwrap_or(0)
     }
 
     /// Returns the stage of the new blocks.

@@ -183,7 +183,7 @@ async fn pieces(
         let own = candidates.iter().filter(|it| it.is_new || !only_new);
         own.flat_map(|it| &it.keys).map(id_of).collect()
     };
-    let arrival = holders.last_arrival_unix_nano().unwrap_or_default();
+    let arrival = holders.patch_arrival(std::iter::empty());
     let timed = |id| TimedTrace { id, seconds: Ranges::seconds(arrival, arrival) };
     let timed: Vec<TimedTrace> = ids_of(true).into_iter().map(timed).collect();
     let mut by_trace = split::indexed_pieces(indexing, holders, &timed, found).await?;

@@ -29,7 +29,7 @@ use super::{
     logged::Logged,
 };
 use crate::{
-    jobs::{computed, earliest_kept_end, loading::read_rows, reading::GroupRows},
+    jobs::{HOUR_NANOS, computed, earliest_kept_end, loading::read_rows, reading::GroupRows},
     merger::{discard, span_bytes, write_spans},
 };
 
@@ -60,6 +60,9 @@ pub(super) enum Counting {
 pub(super) struct Kind {
     is_ordinary: bool,
     pub(super) counting: Counting,
+    /// A patch gets the arrival of its newest source, which must not prolong the retention of its other
+    /// traces. A period is two arrival windows, so a job has several only after an old block has come back.
+    period: u64,
 }
 
 /// The traces that go to patches, by their kind.
@@ -70,7 +73,9 @@ pub(super) fn sort(indexing: &IndexJob<'_>, holders: &Holders, traces: Vec<Vec<P
     let counters: Vec<_> = holders.iter().map(|holder| indexing.counter_of(holder)).collect();
     // The blocks that one segment accounts for share its fate, so one serial can stand for all of them.
     let mut serials: BTreeMap<(BlockId, bool), u64> = BTreeMap::new();
-    let mut sorted = Sorted::new();
+    let window_nanos = indexing.merged_window_nanos.unwrap_or(0).max(24 * HOUR_NANOS);
+    let arrival = |it: &Vec<Piece>| holders.patch_arrival(it.iter().map(|it| &holders[it.holder]));
+    let (mut sorted, oldest) = (Sorted::new(), traces.iter().map(arrival).min().unwrap_or(0));
     for pieces in traces {
         let weighted = || pieces.iter().map(|it| &holders[it.holder]).filter(|it| it.has_weights());
         let (first, holder) = (&pieces[0], &holders[pieces[0].holder]);
@@ -88,7 +93,8 @@ pub(super) fn sort(indexing: &IndexJob<'_>, holders: &Holders, traces: Vec<Vec<P
             _ if weighted().any(|holder| holder.counted_in.is_none()) => Counting::Tables(None),
             _ => Counting::Here,
         };
-        sorted.entry(Kind { is_ordinary, counting }).or_default().push(pieces);
+        let period = (arrival(&pieces) - oldest) / window_nanos / 2;
+        sorted.entry(Kind { is_ordinary, counting, period }).or_default().push(pieces);
     }
     sorted
 }
@@ -293,10 +299,9 @@ fn completed(
     sources: &[&Holder],
     downsampled: Option<Downsampled>,
 ) -> BlockMeta {
-    let created = sources.iter().map(|holder| holder.meta.created_unix_nano).max();
     let level = sources.iter().map(|holder| holder.meta.compaction_level).max();
     BlockMeta {
-        created_unix_nano: created.max(holders.last_arrival_unix_nano()).unwrap_or_default(),
+        created_unix_nano: holders.patch_arrival(sources.iter().copied()),
         compaction_level: level.unwrap_or_default().saturating_add(1),
         replication_factor: 1,
         downsampled,

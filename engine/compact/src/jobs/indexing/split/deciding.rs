@@ -39,8 +39,7 @@ impl Deciding<'_> {
     pub(super) async fn all(&self, confirmed: Confirmed, found: &mut Found) -> Result<()> {
         let Confirmed { mut pieces, doubtful } = confirmed;
         let split = pieces.values().filter(|own| own.len() > 1).flatten();
-        let newest = split.map(|it| self.holders[it.holder].meta.created_unix_nano).max();
-        let arrival = newest.max(self.holders.last_arrival_unix_nano()).unwrap_or(0);
+        let arrival = self.holders.patch_arrival(split.map(|it| &self.holders[it.holder]));
         for trace in &self.indexing.manifest.split {
             let (own, doubt) =
                 (pieces.remove(&trace.id).unwrap_or_default(), doubtful.get(&trace_hash(trace.id)));
