@@ -14,6 +14,7 @@ use skein_base::{
 
 use super::{
     manifest::{IndexSegment, Manifest, TracePart},
+    ranges::Ranges,
     segment::{IndexSegments, trace_hash},
 };
 
@@ -36,6 +37,13 @@ pub struct TimedTrace {
     pub seconds: Range<u64>,
 }
 
+impl TimedTrace {
+    fn near_seconds(&self) -> Range<u64> {
+        let Range { start, end } = self.seconds;
+        start.saturating_sub(NEAR_SECONDS)..end.saturating_add(NEAR_SECONDS)
+    }
+}
+
 /// The result of comparing traces with the segments in the lookback window.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lookback {
@@ -44,8 +52,19 @@ pub struct Lookback {
     pub candidates: Vec<(u128, u64)>,
     /// All traces were compared with all blocks from this serial on. 0 means with all.
     pub compared_from: u64,
-    /// True if an unreadable segment was skipped, as if it were beyond the lookback window.
-    pub is_partial: bool,
+    /// The seconds of the unreadable segments. They were skipped, as if they were beyond the lookback window.
+    pub unread: Ranges,
+}
+
+impl Lookback {
+    /// Returns those of `traces` that are near an unreadable segment, each with these seconds of it.
+    /// The manifest must list them, or their parts would stay apart. They fill at most half of its list.
+    pub fn doubtful(&self, traces: &[TimedTrace], manifest: &Manifest) -> Vec<(u128, Ranges)> {
+        let near = traces.iter().filter(|it| self.unread.overlaps(&it.near_seconds()));
+        let seconds = |it: &TimedTrace| self.unread.common(&Ranges::from_iter([it.near_seconds()]));
+        let room = (LISTED_MAX / 2).saturating_sub(manifest.split.len());
+        near.take(room).map(|it| (it.id, seconds(it))).collect()
+    }
 }
 
 /// The result of a look-up that goes on without the segments that are unreadable or archived.
@@ -126,11 +145,7 @@ pub async fn copies_since(
     let (compared_from, mut questions) = (first_in_lookback(manifest, lookback_bytes), Vec::new());
     for segment in &manifest.segments {
         for part in segment.traces.iter().filter(|_| end_of(segment) > from_serial) {
-            let is_near = |(_, trace): &&(u64, &TimedTrace)| {
-                let Range { start, end } = trace.seconds;
-                let near = start.saturating_sub(NEAR_SECONDS)..end.saturating_add(NEAR_SECONDS);
-                part.times.overlaps(&near)
-            };
+            let is_near = |it: &&(u64, &TimedTrace)| part.times.overlaps(&it.1.near_seconds());
             let near = || distinct(hashed.iter().filter(is_near).map(|(hash, _)| *hash));
             questions.push((
                 segment,
@@ -149,7 +164,8 @@ pub async fn copies_since(
     }
     candidates.sort_unstable();
     candidates.dedup();
-    Ok(Lookback { candidates, compared_from, is_partial: !unreadable.is_empty() })
+    let unread = unreadable.iter().flat_map(|(it, _)| it.times.ranges().to_vec()).collect();
+    Ok(Lookback { candidates, compared_from, unread })
 }
 
 /// Returns each of `hashes` with the serials of the blocks of `asked` that may have such a trace.

@@ -240,7 +240,7 @@ impl IndexLookup {
                     .collect(),
                 candidates: own.into_iter().copied().collect(),
             });
-            if !new.is_partial && !old.is_partial {
+            if new.unread.is_empty() && old.unread.is_empty() {
                 cache.insert((id, block.is_some()), result.clone());
             }
             results.push(result);

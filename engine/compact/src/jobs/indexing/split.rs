@@ -93,8 +93,15 @@ struct Hits {
 #[derive(Default)]
 struct Confirmed {
     pieces: BTreeMap<u128, Vec<Piece>>,
-    /// The hashes that hit a corrupt block, each with the times of such blocks.
+    /// The hashes that a corrupt block or an unreadable segment may have, each with the times of these.
     doubtful: HashMap<u64, Ranges>,
+}
+
+impl Confirmed {
+    fn doubt(&mut self, hash: u64, times: &Ranges) {
+        let known = self.doubtful.entry(hash).or_default();
+        *known = known.with(times);
+    }
 }
 
 /// Finds the split traces, and adds the indexed blocks that may have them to `holders`. Errors:
@@ -108,26 +115,19 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
     let (mut ids, timed) = computed(move || Ok(compare_new(&sources))).await?;
     let mut found = Found::default();
     let mut hits: BTreeMap<u64, Hits> = BTreeMap::new();
-    let mut long_running = Vec::new();
+    let (mut long_running, mut doubtful) = (Vec::new(), Vec::new());
     if !timed.is_empty() {
-        let bytes = indexing.limits.lookback_bytes;
-        let lookback = copies_in_lookback(
-            &indexing.segments,
-            indexing.tenant,
-            indexing.manifest,
-            bytes,
-            &timed,
-        );
-        let mut lookback = lookback.await?;
-        lookback.candidates.sort_unstable();
-        lookback.candidates.dedup();
+        let IndexJob { segments, tenant, manifest, limits, .. } = indexing;
+        let lookback =
+            copies_in_lookback(segments, tenant, manifest, limits.lookback_bytes, &timed).await?;
         long_running = in_many_blocks(&lookback.candidates);
+        doubtful = lookback.doubtful(&timed, manifest);
         for (id, serial) in lookback.candidates {
             hits.entry(serial).or_default().ids.push(id);
             ids.insert(id);
         }
         found.compared_from = lookback.compared_from;
-        found.unread = lookback.is_partial.then_some(0..u64::MAX).into_iter().collect();
+        found.unread = lookback.unread.hull().map(|_| 0..u64::MAX).into_iter().collect();
     }
     drop(timed);
 
@@ -171,6 +171,10 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
         }
     }
     let mut confirmed = confirm(indexing, holders, blocks, hits).await?;
+    for (id, times) in doubtful {
+        confirmed.doubt(trace_hash(id), &times);
+        ids.insert(id);
+    }
     let compared: Ranges =
         std::iter::once(found.compared_from..indexing.manifest.next_serial).collect();
     for id in long_running {
@@ -331,10 +335,7 @@ async fn confirm(
     while let Some((block, own, pieces)) = answers.next().await {
         if indexing.reads.is_corrupt(block.meta.id) {
             let hashes = own.ids.iter().map(|&id| trace_hash(id)).chain(own.hashes.iter().copied());
-            for hash in hashes {
-                let times = confirmed.doubtful.entry(hash).or_default();
-                *times = times.with(&block.times);
-            }
+            hashes.for_each(|hash| confirmed.doubt(hash, &block.times));
             continue;
         }
         for (id, piece) in pieces? {
