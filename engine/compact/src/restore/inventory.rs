@@ -71,6 +71,8 @@ pub(super) struct Index {
     pub(super) corrupt: BTreeSet<BlockId>,
     /// The blocks that were downsampled, each with its segment and the number of its hidden rows.
     downsampled_blocks: BTreeMap<BlockId, (BlockId, u64)>,
+    /// Those of them whose spans a segment still counts exactly, each with that segment.
+    origins: BTreeMap<BlockId, (BlockId, Arc<BlockMeta>)>,
     /// See [`Self::compare_with`].
     of_backup: BTreeSet<BlockId>,
     unpatched: BTreeSet<BlockId>,
@@ -110,7 +112,7 @@ impl Index {
             }
             for block in &blocks.blocks {
                 if segment.downsampled.contains(block.serial) {
-                    downsampled.push((segment.id, block.clone()));
+                    downsampled.push((segment, block.clone()));
                 } else if !segment.dropped.contains(block.serial) {
                     index.blocks.insert(block.serial, block.clone());
                 }
@@ -118,9 +120,11 @@ impl Index {
         }
         for (segment, block) in downsampled {
             let hidden = index.hidden.get(&block.serial).map_or(0, Ranges::count);
-            index.downsampled_blocks.insert(block.meta.id, (segment, hidden));
-            if hidden == 0 && block.origin() == Some(block.serial) {
-                index.counted_by.insert(block.meta.id, segment);
+            let (id, is_origin) = (block.meta.id, block.origin() == Some(block.serial));
+            index.downsampled_blocks.insert(id, (segment.id, hidden));
+            index.counted_by.extend((is_origin && hidden == 0).then_some((id, segment.id)));
+            if is_origin && segment.accounts_for(block.serial) {
+                index.origins.insert(id, (segment.id, block.meta.clone()));
             }
         }
         Ok(Self { manifest, ..index })
@@ -227,6 +231,19 @@ impl Inventory {
     pub(super) fn meta(&self, id: BlockId) -> Option<&Arc<BlockMeta>> {
         let live = self.live.get(&id).map(|block| &block.meta);
         live.or_else(|| self.obsolete.iter().find(|meta| meta.id == id))
+    }
+
+    /// Returns true if this backup has the spans or the counts of all that `store` counts as downsampled.
+    /// Arrival times cannot tell, since clocks differ and a backup takes time.
+    pub(super) fn accounts_for(&self, store: &Index) -> bool {
+        store.origins.values().filter(|it| !store.corrupt.contains(&it.0)).all(|(_, block)| {
+            let inputs: Option<Vec<_>> = block.replaces.iter().map(|&id| self.meta(id)).collect();
+            // A patch that is newer than all blocks that it replaces has rows of a further one.
+            let is_newest = |it: &Arc<BlockMeta>| it.created_unix_nano >= block.created_unix_nano;
+            self.index.origins.contains_key(&block.id)
+                || self.meta(block.id).is_some()
+                || inputs.into_iter().flatten().any(is_newest)
+        })
     }
 
     /// Returns true if a restored block may have this id, because nothing here refers to it.

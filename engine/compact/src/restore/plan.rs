@@ -120,29 +120,10 @@ fn early(context: &Context, append: &Changes, rollback: &Changes) -> Vec<Additio
 
 /// Returns true if the source's manifest can replace that of the store without a loss.
 fn may_roll_back(context: &Context, survey: &Survey) -> bool {
-    if survey.source.manifest.is_none() || context.is_partial() || !survey.erasures.allows_rollback
-    {
-        return false;
-    }
-    if context.backup.is_none() {
-        return true;
-    }
-    // The backup must have the spans or the counts of all that the store has downsampled.
-    let arrivals = || survey.candidates.iter().map(|it| it.block.meta.created_unix_nano);
-    let of_segments = survey.source.segments().iter().map(|segment| segment.last_arrival_unix_nano);
-    let newest = arrivals().chain(of_segments).max().unwrap_or_default();
-    let own = sound_manifest(&survey.target.index);
-    let is_saved = |segment: &&Arc<IndexSegment>| {
-        let range = segment.first_arrival_unix_nano..=segment.last_arrival_unix_nano;
-        let mut whole = survey.candidates.iter().filter(|it| it.block.meta.stage_nanos() == 0);
-        whole.any(|it| range.contains(&it.block.meta.created_unix_nano))
-    };
-    own.as_ref().is_none_or(|own| {
-        own.segments
-            .iter()
-            .all(|it| !it.counts_downsampled() || it.last_arrival_unix_nano <= newest)
-            && own.counts_missing_in(survey.source.manifest.as_ref()).iter().all(is_saved)
-    })
+    survey.source.manifest.is_some()
+        && !context.is_partial()
+        && survey.erasures.allows_rollback
+        && survey.backup.as_ref().is_none_or(|backup| backup.accounts_for(&survey.target.index))
 }
 
 /// Returns true if blocks were downsampled too early. Even if they have all spans, metrics report gaps.
