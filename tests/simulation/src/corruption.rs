@@ -107,6 +107,10 @@ impl Simulation {
         let manifest = self.manifest();
         let paths = self.candidates(target, manifest.as_ref());
         let Some(path) = paths.get(self.random.index(paths.len())).cloned() else { return };
+        self.corrupt_object(target, path, manifest);
+    }
+
+    pub fn corrupt_object(&mut self, target: Target, path: String, manifest: Option<Manifest>) {
         let original = self.bucket.state().objects[&path].bytes.clone();
         let is_lost =
             matches!(target, Target::LostData | Target::LostManifest | Target::LostSegment);

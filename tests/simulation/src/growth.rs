@@ -47,7 +47,7 @@ impl Simulation {
         }
     }
 
-    fn new_trace(&mut self, is_growing: bool) -> u128 {
+    pub fn new_trace(&mut self, is_growing: bool) -> u128 {
         let id = u128::from(self.random.bits()) << 64 | u128::from(self.random.bits());
         let user = format!("U{:016x}", self.random.bits());
         self.tenant_mut().traces.insert(id, Trace { id, user, is_growing, ..Trace::default() });

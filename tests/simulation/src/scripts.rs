@@ -186,11 +186,15 @@ pub enum Script {
     MoveWithExpiredBlockOfPatchedTraces,
     /// Like `MoveWithExpiredBlockOfPatchedTraces`, but the block has yet to be downsampled again.
     MoveWithOldBlockOfPatchedTraces,
+    /// A trace gets a late span while its segment is unreadable, but partly cached.
+    LateSpanOfUnreadableSegment,
+    /// A block that a backup lacks is dated before the backup's newest, and is downsampled with it.
+    BlockDatedBeforeBackup,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 79] = [
+    pub const ALL: [Self; 81] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -270,6 +274,8 @@ impl Script {
         Self::CancellationBesideReopenedMask,
         Self::MoveWithExpiredBlockOfPatchedTraces,
         Self::MoveWithOldBlockOfPatchedTraces,
+        Self::LateSpanOfUnreadableSegment,
+        Self::BlockDatedBeforeBackup,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -323,6 +329,8 @@ impl Script {
                 undo::bring_back_patched_block(world, 19 * DAY)
             }
             Self::MoveWithOldBlockOfPatchedTraces => undo::bring_back_patched_block(world, 9 * DAY),
+            Self::LateSpanOfUnreadableSegment => faults::extend_trace_of_unreadable_segment(world),
+            Self::BlockDatedBeforeBackup => undo::restore_beside_backdated_block(world),
             Self::MoveWithErasures => {
                 take(
                     world,

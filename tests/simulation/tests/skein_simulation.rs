@@ -110,7 +110,11 @@ fn scripts_keep_to_the_model() {
         }
         violations
     };
-    let batches = Script::ALL.chunks(SEEDS_AT_ONCE).flat_map(|scripts| concurrently(scripts, play));
+    let part = std::env::var("SKEIN_SIMULATION_SCRIPT").unwrap_or_default();
+    let mut chosen = Script::ALL.to_vec();
+    chosen.retain(|script| format!("{script:?}").contains(&part));
+    assert!(!chosen.is_empty(), "no script has {part} in its name");
+    let batches = chosen.chunks(SEEDS_AT_ONCE).flat_map(|scripts| concurrently(scripts, play));
     let violations: Vec<String> = batches.flatten().collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

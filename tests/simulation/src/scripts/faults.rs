@@ -6,7 +6,7 @@ use skein_spans::BlockId;
 use super::{KEEPING_ERRORS, take};
 use crate::{
     Situation,
-    checks::Questions,
+    checks::{Questions, Search},
     corruption::Target,
     model::Policy,
     steps::{Nanos, Step},
@@ -225,4 +225,31 @@ pub(super) fn archive_corrupt_segment(world: &mut Simulation) {
     world.bucket.state().refused.insert(tag, Refusal::Archived);
     world.run(async |node| node.reader.poller.reconcile(&tenant).await.map(drop).unwrap());
     assert_eq!(world.search_all(None).unwrap(), all);
+}
+
+pub(super) fn extend_trace_of_unreadable_segment(world: &mut Simulation) {
+    use Step::*;
+    take(world, &[Send(Traffic::Mixed), Index]);
+    // A new process caches what a search needs, but no trace postings.
+    world.restart(0);
+    let search = |world: &mut Simulation| {
+        world.with_check(async |check| check.search(&Search::All).await).flatten().is_some()
+    };
+    assert!(search(world));
+    let path = segment_path(&world.tenant().id, world.manifest().unwrap().segments[0].id);
+    world.corrupt_object(Target::Unreadable, path.into(), None);
+    // After a read error, a segment that can be rebuilt would be replaced.
+    world.bucket.state().refused.values_mut().for_each(|it| *it = Refusal::Archived);
+    let id = world.any_trace(|_, _| true).unwrap();
+    world.send_late_to(&[id], false);
+    search(world);
+    world.flush();
+    world.request_indexing();
+    assert_eq!(world.manifest().unwrap().totals().blocks, 2, "indexing has stopped");
+    search(world);
+    world.pass(3 * HOUR);
+    world.take(Repair);
+    assert!(search(world));
+    take(world, &[Pass(Nanos(2 * HOUR)), Pass(Nanos(2 * HOUR)), Index]);
+    assert!(search(world) && world.manifest().unwrap().split.is_empty());
 }

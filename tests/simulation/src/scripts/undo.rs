@@ -386,10 +386,14 @@ pub(super) fn cancel_after_replaced_patch(world: &mut Simulation, is_mask: bool)
 pub(super) fn bring_back_patched_block(world: &mut Simulation, age: u64) {
     use Step::*;
     let stages = Policy { sample: Some((12 * DAY, 0.25)), ..KEEPING_ERRORS };
-    take(world, &[SetPolicy(stages), Send(Traffic::Errors), Send(Traffic::Errors), Index]);
-    world.take(Pass(Nanos(age)));
-    let mut patched = Vec::from_iter(world.tenant().traces.keys().copied());
-    let others = patched.split_off(patched.len() / 2);
+    world.take(SetPolicy(stages));
+    // Traces of one span are patched at once, and not listed as growing.
+    let mut patched: Vec<u128> = (0..4).map(|_| world.new_trace(false)).collect();
+    let start = world.now() - MINUTE;
+    let errors = patched.iter().map(|&id| (id, world.new_span(start, 0, true))).collect();
+    world.add(errors);
+    take(world, &[Index, Pass(Nanos(age))]);
+    let others = patched.split_off(2);
     world.send_late_to(&patched, true);
     take(world, &[Index, BeginMove, Pass(Nanos(4 * DAY))]);
     // While a tenant keeps a trace, even its expired blocks are indexed.
@@ -397,4 +401,17 @@ pub(super) fn bring_back_patched_block(world: &mut Simulation, age: u64) {
     take(world, &[EndMove, Pass(Nanos(24 * DAY - age))]);
     let traces = &world.tenant().traces;
     assert!(traces.contains_key(&patched[0]) && others.iter().all(|id| !traces.contains_key(id)));
+}
+
+pub(super) fn restore_beside_backdated_block(world: &mut Simulation) {
+    use Step::*;
+    world.pass(HOUR);
+    take(world, &[Skew { seconds: 1_200 }, Send(Traffic::Errors)]);
+    world.subject = world.any_trace(|_, _| true);
+    take(world, &[Index, BackUp, Skew { seconds: 0 }, Erase(MASK), Pass(Nanos(MINUTE))]);
+    take(world, &[Send(Traffic::NoErrors), Index, PassRetention]);
+    // Only the store counts the later spans, so the model accepts their loss only after a warning.
+    world.merge_backup(true);
+    assert!(world.tenant().erased.is_empty());
+    world.take(Index);
 }
