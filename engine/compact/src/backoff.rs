@@ -9,12 +9,12 @@ use skein_spans::BlockId;
 /// How long a block or a segment waits after its first failed job.
 const WAIT_FIRST: Duration = Duration::from_secs(60);
 /// The longest wait after a failure.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(3_600);
+pub(super) const WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// The failures in a row of one piece of work.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Retry {
-    failures: u32,
+    pub(super) failures: u32,
     until_unix_nano: u64,
 }
 
@@ -25,11 +25,6 @@ impl Retry {
         let wait = first.saturating_mul(1 << self.failures.min(20)).min(most);
         self.until_unix_nano = now_unix_nano.saturating_add(nanos(wait));
         self.failures = self.failures.saturating_add(1);
-        self.failures
-    }
-
-    /// Returns the number of failures in a row.
-    pub(super) fn failures(&self) -> u32 {
         self.failures
     }
 

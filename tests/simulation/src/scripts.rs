@@ -190,11 +190,13 @@ pub enum Script {
     LateSpanOfUnreadableSegment,
     /// A block that a backup lacks is dated before the backup's newest, and is downsampled with it.
     BlockDatedBeforeBackup,
+    /// A listed trace gets its last span, and no job runs until its retention has ended.
+    ListedTracePastRetention,
 }
 
 impl Script {
     /// All scripts.
-    pub const ALL: [Self; 81] = [
+    pub const ALL: [Self; 82] = [
         Self::ClockJump,
         Self::CorruptKeptList,
         Self::RestoredBlockOfShortenedKeep,
@@ -276,6 +278,7 @@ impl Script {
         Self::MoveWithOldBlockOfPatchedTraces,
         Self::LateSpanOfUnreadableSegment,
         Self::BlockDatedBeforeBackup,
+        Self::ListedTracePastRetention,
     ];
 
     pub(crate) fn play(self, world: &mut Simulation) {
@@ -331,6 +334,7 @@ impl Script {
             Self::MoveWithOldBlockOfPatchedTraces => undo::bring_back_patched_block(world, 9 * DAY),
             Self::LateSpanOfUnreadableSegment => faults::extend_trace_of_unreadable_segment(world),
             Self::BlockDatedBeforeBackup => undo::restore_beside_backdated_block(world),
+            Self::ListedTracePastRetention => faults::leave_listed_trace_past_retention(world),
             Self::MoveWithErasures => {
                 take(
                     world,

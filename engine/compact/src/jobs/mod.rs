@@ -63,7 +63,7 @@ use crate::{
     merger::{complete_meta, discard},
 };
 
-const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
+pub(crate) const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
 
 /// The most memory that an indexing job or a segment merge plans with, however much the process has. Estimates can be
 /// a tenth too low, and the process needs memory of its own, so a job stays below 1 GB.

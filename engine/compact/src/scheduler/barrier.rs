@@ -4,6 +4,7 @@
 //! an ingester may have the error that keeps it. If that part is a copy, a rollup would also count
 //! it a second time, since nothing can match it with spans that were dropped. So each job waits
 //! until the blocks that existed before it are indexed. Blocks that arrive later do not hold it up.
+//! It also waits for overdue patches, because it would retain a split trace whatever the rules say.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,7 +20,10 @@ use super::{
     pass::Pass,
     stages::is_newest,
 };
-use crate::backoff::is_within;
+use crate::{
+    backoff::is_within,
+    jobs::{HOUR_NANOS, has_work_without_blocks},
+};
 
 /// Consecutive jobs share one flush of all ingesters for this long.
 const FLUSH_VALIDITY: Duration = Duration::from_secs(300);
@@ -34,6 +38,8 @@ pub(super) struct Barrier {
     flush: Option<Flush>,
     /// The blocks that must be indexed first. None until they are listed.
     awaited: Option<BTreeSet<BlockId>>,
+    /// True if these are indexed, but split traces must be patched first.
+    pub(super) awaits_patches: bool,
     /// The segment that may be downsampled now.
     pub(super) ready: Option<BlockId>,
     /// True if a failure holds back a downsampling that is due.
@@ -60,7 +66,7 @@ impl Barrier {
 
     /// Makes the next job wait for the blocks that have arrived meanwhile.
     pub(super) fn close(&mut self) {
-        (self.awaited, self.ready) = (None, None);
+        (self.awaited, self.awaits_patches, self.ready) = (None, false, None);
     }
 
     /// Sets [`Barrier::ready`], and starts what the next downsampling has to wait for. Errors:
@@ -122,16 +128,17 @@ impl Barrier {
         };
         let awaited: BTreeSet<BlockId> =
             view.blocklist.live().iter().filter(is_awaited).map(|block| block.id).collect();
-        let has_suspects = manifest.segments.iter().any(|segment| segment.suspects.is_some());
-        let is_ready = awaited.is_empty() && !has_suspects;
+        // On a busy tenant, some listed trace has always just become due.
+        let is_overdue = has_work_without_blocks(manifest, now.saturating_sub(HOUR_NANOS));
+        let is_ready = awaited.is_empty() && !is_overdue;
+        self.awaits_patches = awaited.is_empty() && is_overdue;
         self.is_stuck |= awaited.iter().any(|&id| attempts.backoff.has(id));
         self.awaited = Some(awaited);
         if is_ready {
             // Without rules, the rollup expires with the blocks.
             let next = (!pass.settings.keep.is_empty()).then_some(segment.id);
-            if if_readable(pass.segments().bytes(pass.id, &segment, segment.blocks).await)?
-                .is_none()
-            {
+            let blocks = pass.segments().bytes(pass.id, &segment, segment.blocks).await;
+            if if_readable(blocks)?.is_none() {
                 // The next pass turns to the segment after it.
                 self.is_stuck = true;
                 return Ok(());

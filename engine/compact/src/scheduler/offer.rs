@@ -97,13 +97,13 @@ impl Attempts {
 
     /// Returns the error of a kind of job that fails again and again.
     pub(super) fn lasting_error(&self, kind: Kind) -> Option<&str> {
-        let is_lasting = self.retries[kind as usize].failures() >= LASTING_FAILURES;
+        let is_lasting = self.retries[kind as usize].failures >= LASTING_FAILURES;
         is_lasting.then(|| self.errors[kind as usize].as_str())
     }
 
     /// Returns true if one of the downsampling jobs that are `due` has failed.
     fn is_failing(&self, due: &[Downsampling]) -> bool {
-        let has_failed = self.retries[Kind::Downsample as usize].failures() > 0;
+        let has_failed = self.retries[Kind::Downsample as usize].failures > 0;
         due.iter().any(|it| has_failed || self.backoff.has(it.segment))
     }
 
@@ -225,6 +225,9 @@ impl Planner<'_> {
         manifest: Option<&Manifest>,
     ) -> Option<Work> {
         let blocks_max = self.tenant.attempts.room(Kind::Index, self.pass.now())?;
+        // New blocks can keep a job from patching a listed trace, so one job per cycle takes none.
+        let takes_none = self.tenant.barrier.awaits_patches && self.tenant.attempts.idle_jobs == 0;
+        let blocks_max = if takes_none { 0 } else { blocks_max };
         let stage = waiting.first().map_or(0, |block| block.stage_nanos());
         let window_nanos = stages::window_nanos(stage, &self.pass.settings);
         self.is_indexing_due(waiting, manifest).then(|| Work::Index {

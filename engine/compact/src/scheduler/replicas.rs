@@ -81,7 +81,7 @@ impl Replicas {
                 self.is_refused = error.kind() == ErrorKind::StoreDenied || is_disk_full(&error);
                 let is_blocking = error.kind() == ErrorKind::Unavailable
                     && !self.is_refused
-                    && self.retry.failures() < BLOCKING_FAILURES_MAX;
+                    && self.retry.failures < BLOCKING_FAILURES_MAX;
                 // The step that is blocked has its own backoff.
                 let most = if is_blocking { Duration::ZERO } else { WAIT_MAX };
                 let failures = self.retry.fail(now, pass.settings.compaction_cycle / 2, most);

@@ -253,3 +253,24 @@ pub(super) fn extend_trace_of_unreadable_segment(world: &mut Simulation) {
     take(world, &[Pass(Nanos(2 * HOUR)), Pass(Nanos(2 * HOUR)), Index]);
     assert!(search(world) && world.manifest().unwrap().split.is_empty());
 }
+
+pub(super) fn leave_listed_trace_past_retention(world: &mut Simulation) {
+    use Step::*;
+    world.settings.whole_spans_max = 2;
+    world.restart(0);
+    let id = world.new_trace(true);
+    let extend = |world: &mut Simulation| {
+        let start = world.now() - MINUTE;
+        let spans = (0..2).map(|_| (id, world.new_span(start, 0, false))).collect();
+        world.add(spans);
+    };
+    for _ in 0..2 {
+        extend(world);
+        world.take(Index);
+    }
+    assert!(world.manifest().unwrap().split.iter().any(|it| it.id == id));
+    world.take(Restart { has_compactor: false });
+    extend(world);
+    take(world, &[Flush, PassRetention, Restart { has_compactor: true }, Recover]);
+    assert_eq!(world.manifest().unwrap().totals().spans, 0);
+}
