@@ -34,7 +34,7 @@ use skein_store::{
 use crate::{CompactionSettings, TenantCompaction, keep::KeepRule};
 
 /// The length of a grace period.
-pub const GRACE_PERIOD: Duration = Duration::from_secs(24 * 3_600);
+pub const GRACE_PERIOD: Duration = Duration::from_hours(24);
 
 /// The settings that decide what a tenant retains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -161,13 +161,13 @@ pub struct CompactionSettings {
 impl Default for CompactionSettings {
     fn default() -> Self {
         Self {
-            compaction_window: Duration::from_secs(3_600),
+            compaction_window: Duration::from_hours(1),
             max_compaction_objects: 6_000_000,
             max_compaction_spans: 1_000_000,
             max_block_bytes: 107_374_182_400,
-            block_retention: Duration::from_secs(14 * 24 * 3_600),
-            compacted_block_retention: Duration::from_secs(3_600),
-            late_request_wait: Duration::from_secs(30 * 60),
+            block_retention: Duration::from_hours(14 * 24),
+            compacted_block_retention: Duration::from_hours(1),
+            late_request_wait: Duration::from_mins(30),
             retention_concurrency: 10,
             max_time_per_tenant: Duration::from_secs(300),
             compaction_cycle: Duration::from_secs(30),
@@ -175,7 +175,7 @@ impl Default for CompactionSettings {
             max_input_blocks: 4,
             max_compaction_level: 0,
             rewrite_tempo_blocks: false,
-            scrub_interval: Duration::from_secs(7 * 24 * 3_600),
+            scrub_interval: Duration::from_hours(7 * 24),
             scrub_bytes_per_second: 1 << 20,
             scrub_requests_per_second: 1,
             memory_bytes: u64::MAX,
@@ -206,7 +206,7 @@ pub struct TenantCompaction {
 
 impl TenantCompaction {
     /// A `block_retention` with which no block expires: a hundred years. 0 would mean the common one.
-    pub const ENDLESS_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+    pub const ENDLESS_RETENTION: Duration = Duration::from_hours(100 * 365 * 24);
 }
 
 /// Returns the settings of single tenants. The scheduler asks again in every pass, so an
@@ -286,7 +286,7 @@ mod tests {
         .unwrap();
         assert_eq!(
             (settings.block_retention, settings.compaction_window),
-            (Duration::from_secs(48 * 3_600), Duration::from_secs(1_800))
+            (Duration::from_hours(48), Duration::from_secs(1_800))
         );
         settings.validate().unwrap();
         assert!(read(r#"{"block_retentoin": "48h"}"#).is_err());

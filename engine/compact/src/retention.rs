@@ -19,7 +19,7 @@ use super::CompactionSettings;
 
 /// A folder without a meta counts as abandoned if its newest object is older than this. Writing a
 /// block never takes as long.
-const UNFINISHED_AFTER: Duration = Duration::from_secs(24 * 3_600);
+const UNFINISHED_AFTER: Duration = Duration::from_hours(24);
 
 /// Returns the live blocks and stray parts that are past the longest retention, except those that
 /// must not be changed: see [`CompactionSettings::may_change`].

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// If the clock gains more than this between two passes, no block expires for as long.
-const JUMP: Duration = Duration::from_secs(24 * 3_600);
+const JUMP: Duration = Duration::from_hours(24);
 
 /// The memory of earlier passes of retention.
 #[derive(Debug, Default)]

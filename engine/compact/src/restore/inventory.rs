@@ -71,7 +71,7 @@ pub(super) struct Index {
     pub(super) corrupt: BTreeSet<BlockId>,
     /// The blocks that were downsampled, each with its segment and the number of its hidden rows.
     downsampled_blocks: BTreeMap<BlockId, (BlockId, u64)>,
-    /// Those of them whose spans a segment still counts exactly, each with that segment.
+    /// The downsampled blocks that a segment still counts exactly, each with that segment and its own meta.
     origins: BTreeMap<BlockId, (BlockId, Arc<BlockMeta>)>,
     /// See [`Self::compare_with`].
     of_backup: BTreeSet<BlockId>,

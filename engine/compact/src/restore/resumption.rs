@@ -18,7 +18,7 @@ use super::{
 };
 use crate::retention::is_past;
 
-const AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+const AGE_MAX: Duration = Duration::from_hours(7 * 24);
 /// A record is written after this many copies or bytes.
 const RECORD_COPIES: usize = 256;
 const RECORD_BYTES: u64 = 4 << 30;

@@ -29,9 +29,9 @@ use super::{
 use crate::backoff::is_within;
 
 /// The longest time between two reconciliations of a tenant.
-const RECONCILIATION_EVERY: Duration = Duration::from_secs(24 * 3_600);
+const RECONCILIATION_EVERY: Duration = Duration::from_hours(24);
 /// For this time after another program has changed the folder, it is reconciled each `blocklist_poll`.
-const FOREIGN_WATCH: Duration = Duration::from_secs(3_600);
+const FOREIGN_WATCH: Duration = Duration::from_hours(1);
 /// A repair can uncover further findings. After this many rounds, the next pass goes on.
 const ROUNDS_MAX: usize = 4;
 

@@ -33,8 +33,6 @@ use crate::{
     retention::{self, Step, has_outlived, is_expired},
 };
 
-const DAY: Duration = Duration::from_secs(24 * 3_600);
-
 /// The blocks that expire now.
 #[derive(Default)]
 struct Expired {
@@ -157,9 +155,8 @@ impl Expiry {
 
     /// Returns true if the present `max_bytes` was exceeded within the last day.
     pub(super) fn is_size_limited(&self, pass: &Pass<'_>) -> bool {
-        self.exceeded.is_some_and(|(since, max_bytes)| {
-            max_bytes == pass.settings.max_bytes && !has_outlived(since, DAY, pass.now())
-        })
+        let last = self.exceeded.filter(|&(_, max_bytes)| max_bytes == pass.settings.max_bytes);
+        last.is_some_and(|(since, _)| !has_outlived(since, Duration::from_hours(24), pass.now()))
     }
 
     /// Takes the expired blocks out of the manifest, and marks the unindexed ones among them. Lets
@@ -198,23 +195,21 @@ impl Expiry {
             ignored.extend(ids.filter(|id| markers.blocks.contains_key(id)));
         }
         let mut result = Ok(());
-        if let Some(known) = &view.manifest {
+        if let Some(known) = &view.manifest
+            && (changes_segments && !is_held || ignored.iter().any(|&id| !known.is_recent(id)))
+        {
             let change = |manifest: Manifest| {
+                // If the segments have changed, so may the expired blocks. The next pass finds out.
+                let manifest = Some(manifest).filter(|it| it.segments == known.segments)?;
                 let mut next = if is_held {
                     only_manifest(manifest)
                 } else {
                     expired.taken_from(manifest, &self.kept, has_rules)
                 };
                 next.manifest.add_recent(&ignored, pass.now());
-                next
+                Some(next)
             };
-            if changes_segments && !is_held || ignored.iter().any(|&id| !known.is_recent(id)) {
-                // If the segments have changed, so may the expired blocks. The next pass finds out.
-                let changed = |manifest: Manifest| {
-                    (manifest.segments == known.segments).then(|| change(manifest))
-                };
-                result = catalog.manifests.change(pass, changed).await.map(drop);
-            }
+            result = catalog.manifests.change(pass, change).await.map(drop);
         }
         let Expired { indexed, unindexed: mut to_mark, .. } = expired;
         self.expired.extend(indexed.iter().map(|block| block.meta.id));

@@ -14,9 +14,9 @@ use super::{manifests::Manifests, pass::Pass};
 use crate::jobs::Outcome;
 
 /// A record waits for the blocks that are flushed within this time after its own.
-const WAIT: Duration = Duration::from_secs(3_600);
+const WAIT: Duration = Duration::from_hours(1);
 /// If these blocks cannot be indexed, it is dropped after this time.
-const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+const WAIT_MAX: Duration = Duration::from_hours(24);
 /// The least time between two listings that no job has caused.
 const LISTING_PAUSE: Duration = Duration::from_secs(300);
 

@@ -24,7 +24,7 @@ use super::{metas::readable_blocks, pass::Pass};
 use crate::retention::has_outlived;
 
 /// A loss is counted for this long.
-const SHOWN: Duration = Duration::from_secs(24 * 3_600);
+const SHOWN: Duration = Duration::from_hours(24);
 
 /// A lost block, or a group of lost blocks whose ids are not known.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

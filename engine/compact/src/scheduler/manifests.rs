@@ -32,7 +32,7 @@ use crate::jobs::Applied;
 const TRIES_MAX: usize = 8;
 /// The least time for which an object of a segment stays if the manifest lacks it. It may belong to a job
 /// of another scheduler.
-const STRAY_WAIT: Duration = Duration::from_secs(3_600);
+const STRAY_WAIT: Duration = Duration::from_hours(1);
 
 /// Returns a change that only replaces the manifest.
 pub(super) fn only_manifest(manifest: Manifest) -> Applied {

@@ -145,8 +145,8 @@ const JOB_WAIT: Duration = Duration::from_secs(20);
 /// The longest time that a stop waits for the store.
 const STOP_WAIT: Duration = Duration::from_secs(1);
 /// The records of finished deletions are cleaned up this long after the start, and then this often.
-const CLEANUP_DELAY: Duration = Duration::from_secs(3_600);
-const CLEANUP_EVERY: Duration = Duration::from_secs(24 * 3_600);
+const CLEANUP_DELAY: Duration = Duration::from_hours(1);
+const CLEANUP_EVERY: Duration = Duration::from_hours(24);
 
 /// The parts of a process with which a [`Scheduler`] works.
 #[derive(Clone)]

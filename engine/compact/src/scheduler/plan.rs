@@ -12,7 +12,7 @@ use skein_spans::BlockId;
 use super::stages;
 use crate::{
     CompactionSettings,
-    jobs::{needs_comparing, needs_tables},
+    jobs::{HOUR_NANOS, needs_comparing, needs_tables},
 };
 
 /// The most blocks of an indexing job, and the most segments of a segment merge.
@@ -27,16 +27,15 @@ const LARGE_CYCLES: u32 = 10;
 const LARGE_CYCLES_MIN: u32 = 4;
 /// A job of large blocks may span this much time even if arrival windows are shorter. Otherwise jobs
 /// could not grow with the backlog, which is how indexing catches up.
-const BUSY_WINDOW_MIN: Duration = Duration::from_secs(5 * 60);
+const BUSY_WINDOW_MIN: Duration = Duration::from_mins(5);
 /// Late spans make rollup tables stale. A segment merge waits this long for them, and counts them again.
-const LATE_SPANS_WAIT: Duration = Duration::from_secs(15 * 60);
+const LATE_SPANS_WAIT: Duration = Duration::from_mins(15);
 /// This many segments that were merged equally often are merged before their hour ends.
 const MANY_SEGMENTS: usize = 10;
 /// Stale rollup tables of fewer spans are not worth a later or a further segment merge.
 const RECOUNTED_SPANS_MIN: u64 = 1_000_000;
 
-const HOUR: Duration = Duration::from_secs(3_600);
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Returns the length of the arrival windows. Neither a merged block nor a segment has blocks of two
 /// windows, so nothing outlives its retention by more than a tenth, or [`BUSY_WINDOW_MIN`].
@@ -109,7 +108,7 @@ pub(super) struct MergePlanner<'a> {
 impl MergePlanner<'_> {
     /// Returns the segments of the next segment merge, among the full ones that are `ready`.
     pub(super) fn next(&self, ready: impl Fn(&IndexSegment) -> bool) -> Option<Vec<BlockId>> {
-        let (window_nanos, hour_nanos) = (self.window_nanos, self.window_nanos.min(nanos(HOUR)));
+        let (window_nanos, hour_nanos) = (self.window_nanos, self.window_nanos.min(HOUR_NANOS));
         let mut windows: BTreeMap<u64, Vec<&IndexSegment>> = BTreeMap::new();
         // A window need not be a whole number of hours, so an hour may have two halves.
         let mut hours: BTreeMap<(u64, u64), Vec<&IndexSegment>> = BTreeMap::new();

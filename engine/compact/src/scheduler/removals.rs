@@ -27,7 +27,7 @@ use crate::{
 /// manifest at the same time, and must find each block in one of the two.
 const MARKER_WAIT: Duration = Duration::from_secs(60);
 /// A marker without a meta is deleted after this time. Writing a block never takes as long.
-const LONE_MARKER_WAIT: Duration = Duration::from_secs(24 * 3_600);
+const LONE_MARKER_WAIT: Duration = Duration::from_hours(24);
 
 /// Returns the blocks that have a marker, but are replaced or marked.
 pub(super) fn dead_with_markers(list: &Blocklist, markers: &Markers) -> Vec<BlockId> {

@@ -19,7 +19,7 @@ use crate::{TenantCompaction, grace::checkpoint_path, retention::has_outlived};
 /// A removal is large from this fraction of the spans on.
 const LARGE_DIVISOR: u64 = 10;
 /// Expiry may always be this late, for example after an outage.
-const DELAY_MIN: Duration = Duration::from_secs(24 * 3_600);
+const DELAY_MIN: Duration = Duration::from_hours(24);
 
 /// The marked blocks of a tenant that are known to have a successor, or to be no part of an expiry.
 #[derive(Debug, Default)]

@@ -25,7 +25,7 @@ const START_DELAY: Duration = Duration::from_secs(600);
 /// A restart repeats at most the work of this time.
 const SAVE_EVERY: Duration = Duration::from_secs(600);
 /// A corrupt object is verified again after this time, which keeps the alert firing.
-const RECHECK_EVERY: Duration = Duration::from_secs(3_600);
+const RECHECK_EVERY: Duration = Duration::from_hours(1);
 /// The wait before an item that the store has failed to return is tried a second time.
 const RETRY_WAIT: Duration = Duration::from_secs(60);
 /// The most corrupt items that are remembered. The next pass finds the others again.

@@ -20,10 +20,10 @@ use crate::{CompactionSettings, TenantCompaction, keep::KeepRule, retention::has
 pub(super) const LAST_STAGE: u64 = TenantCompaction::ENDLESS_RETENTION.as_secs() * 1_000_000_000;
 /// The arrival window of the last stage. Each segment costs every look-up of a trace a request, and
 /// these segments are small and may stay for years.
-const LAST_WINDOW: Duration = Duration::from_secs(30 * 24 * 3_600);
+const LAST_WINDOW: Duration = Duration::from_hours(30 * 24);
 
 /// The traces that arrived within this time may still be growing, and are those that users need most.
-const NEWEST: Duration = Duration::from_secs(3 * 3_600);
+const NEWEST: Duration = Duration::from_hours(3);
 
 /// Returns true for an arrival within the newest hours.
 pub(super) fn is_newest(arrival_unix_nano: u64, now_unix_nano: u64) -> bool {

@@ -44,7 +44,7 @@ use crate::{
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Starts schedulers that share a store and a clock.
 struct Schedulers {

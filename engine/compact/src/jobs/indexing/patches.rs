@@ -60,8 +60,8 @@ pub(super) enum Counting {
 pub(super) struct Kind {
     is_ordinary: bool,
     pub(super) counting: Counting,
-    /// A patch gets the arrival of its newest source, which must not prolong the retention of its other
-    /// traces. A period is two arrival windows, so a job has several only after an old block has come back.
+    /// Keeps traces apart that arrived over two days apart, as after an old block has come back. A patch
+    /// gets the arrival of its newest source, which would prolong the retention of the older ones.
     period: u64,
 }
 
