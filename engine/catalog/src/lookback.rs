@@ -57,8 +57,8 @@ pub struct Lookback {
 }
 
 impl Lookback {
-    /// Returns those of `traces` that are near an unreadable segment, each with these seconds of it.
-    /// The manifest must list them, or their parts would stay apart. They fill at most half of its list.
+    /// Returns the traces that may have parts in an unreadable segment, each with the seconds to search later.
+    /// The caller adds them to [`Manifest::split`]. This returns only as many as fit into half of that list.
     pub fn doubtful(&self, traces: &[TimedTrace], manifest: &Manifest) -> Vec<(u128, Ranges)> {
         let near = traces.iter().filter(|it| self.unread.overlaps(&it.near_seconds()));
         let seconds = |it: &TimedTrace| self.unread.common(&Ranges::from_iter([it.near_seconds()]));
@@ -254,4 +254,34 @@ async fn ask(
     }
     holders.found.sort_unstable();
     Ok(holders)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::SplitTrace;
+
+    #[test]
+    fn traces_near_an_unreadable_segment_fill_at_most_half_of_the_list() {
+        let unread = Ranges::from_iter([10_000..20_000]);
+        let lookback = Lookback { unread, ..Lookback::default() };
+        let at = |id, second| TimedTrace { id, seconds: second..second + 1 };
+        let mut manifest = Manifest::empty();
+        let found = lookback.doubtful(&[at(1, 23_599), at(2, 23_600)], &manifest);
+        assert_eq!(found, [(1, Ranges::of([19_999]))]);
+
+        let many: Vec<TimedTrace> = (0..600).map(|id| at(id, 15_000)).collect();
+        let listed = SplitTrace {
+            id: 1_000,
+            times: Ranges::default(),
+            arrived_unix_nano: 0,
+            distinct_spans: None,
+            large_bytes: None,
+            is_deduplicated: false,
+        };
+        for (count, room) in [(0, 500), (499, 1), (LISTED_MAX, 0)] {
+            manifest.split = vec![listed.clone(); count];
+            assert_eq!(lookback.doubtful(&many, &manifest).len(), room, "{count} listed");
+        }
+    }
 }
