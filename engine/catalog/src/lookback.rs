@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn traces_near_an_unreadable_segment_fill_at_most_half_of_the_list() {
-        let unread = Ranges::from_iter([10_000..20_000]);
+        let unread = Ranges::of(10_000..20_000);
         let lookback = Lookback { unread, ..Lookback::default() };
         let at = |id, second| TimedTrace { id, seconds: second..second + 1 };
         let mut manifest = Manifest::empty();
