@@ -491,7 +491,8 @@ mod soak {
             "2",
             "--json",
         ]);
-        assert_eq!(told["duckdb_version"], "2.0.0");
+        let pinned = format!("duckdb=={}", told["duckdb_version"].as_str().unwrap());
+        assert!(include_str!("../tools/clients.pip").lines().any(|it| it == pinned), "{pinned}");
         let statements = told["statements"].as_array().unwrap();
         assert_eq!(statements.len(), 4);
         for statement in statements {
