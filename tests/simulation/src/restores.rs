@@ -204,18 +204,19 @@ impl Simulation {
             let (id, settings, options) = (id.clone(), settings.clone(), options.clone());
             Restore::new(store, backup, clock.clone(), id, settings, options)
         };
-        let mut warns_of_estimates = false;
+        let (mut warns_of_estimates, mut planned_spans) = (false, 0);
         let report = loop {
             let before = self.objects();
             let mut restore = prepare(self.bucket.reliable(), &self.bucket);
             if let Some(report) = self.run(async |_| restore.apply().await) {
                 break report.expect("the restore has failed");
             }
-            // It may have committed. Then only its plan has the warning, and no later report.
+            // It may have committed. Then only its plan has the warning and the spans, and no later report.
             let apart = Arc::new(Bucket::new(0, clock.clone(), false));
             let mut killed = prepare(apart.copy_with(before), &apart);
             let plan = self.run(async |_| killed.plan().await).unwrap().unwrap();
             warns_of_estimates |= plan.estimated_segments > 0;
+            planned_spans = planned_spans.max(plan.spans);
             // Its lock ends after ten minutes, and its hold stays.
             let pause = self.random.pick(&[11 * MINUTE, 3 * HOUR]);
             self.pass(pause);
@@ -233,7 +234,7 @@ impl Simulation {
         self.pass(MINUTE);
         self.wait_until_quiet();
         self.disturb();
-        report
+        Report { spans: report.spans.max(planned_spans), ..report }
     }
 
     /// Runs a restore from the store's own files that fails at its last write, and so leaves its hold.

@@ -121,7 +121,11 @@ pub(super) fn keep_mask_of_oversized_trace_open(world: &mut Simulation) {
     world.write_overrides();
     world.settings.compaction.max_compaction_spans = SMALL_PATCH_SPANS;
     take(world, &[Grow; 5]);
-    world.take(ClockJump);
+    // The mask must wait for a block that was marked while the clock was ahead.
+    world.bucket.state().failing_requests =
+        Some(|it| it.starts_with("DELETE ") && it.ends_with("/data.parquet"));
+    world.jump_clock(3 * HOUR);
+    world.bucket.state().failing_requests = None;
     take(world, &[Grow; 3]);
     let id = world.subject.unwrap();
     world.resend_from(id, world.tenant().traces[&id].spans.len() - 2);
