@@ -16,6 +16,7 @@ use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
+pub use skein_spans::content::masked::REDACTED;
 
 use self::shape::LookAlikes;
 pub use self::{
@@ -23,9 +24,6 @@ pub use self::{
     shape::{MaskRule, ShapeSurvey},
     text::{FindSecrets, redact},
 };
-
-/// The text that takes the place of a secret.
-pub const REDACTED: &str = "[redacted]";
 
 /// TraceQL writes these before a key, so users do too.
 const SCOPES: [&str; 6] = ["span.", "resource.", "event.", "link.", "instrumentation.", "."];

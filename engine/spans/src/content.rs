@@ -7,6 +7,9 @@
 //! The essence leaves out what a span can lose on its way: blocks of Grafana Tempo have no flags
 //! and no schema URLs, and a client that reads a trace and sends it again may write its resource in
 //! another order. It also leaves out [logged events](super::logs), which a resent span lacks. Of several copies, the one with the most details is kept.
+//! A copy that has lost texts to a mask gives way to its original (see [`masked`]).
+
+pub mod masked;
 
 use std::sync::Arc;
 

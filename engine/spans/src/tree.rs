@@ -16,7 +16,7 @@ use std::{cmp::Ordering, collections::HashMap};
 
 use super::{
     TraceId,
-    content::{Essence, SpanContent},
+    content::{Essence, SpanContent, masked::masked_copies},
     set::SpanSet,
     times::trace_times,
 };
@@ -270,6 +270,7 @@ fn settle_twins(set: &SpanSet, nodes: &mut [Node]) -> usize {
             twins.dedup_by(|(a, _), (b, _)| a == b);
             if twins.len() > 1 {
                 leave_out_poorer_copies(&mut twins);
+                leave_out_masked_copies(&mut twins);
             }
             for (_, node) in twins {
                 nodes[kept] = node;
@@ -303,6 +304,15 @@ fn leave_out_poorer_copies(twins: &mut Vec<(SpanContent, Node)>) {
         let mut at = 0..;
         twins.retain(|_| at.next().is_some_and(|at| kept.binary_search(&at).is_ok()));
     }
+}
+
+/// Drops the spans that are masked copies of other `twins`.
+fn leave_out_masked_copies(twins: &mut Vec<(SpanContent, Node)>) {
+    let outlines: Vec<_> = twins.iter().map(|(content, _)| content.essence().outline(())).collect();
+    let mut copies: Vec<usize> = masked_copies(&outlines).iter().map(|&(copy, _)| copy).collect();
+    copies.sort_unstable();
+    let mut positions = 0..;
+    twins.retain(|_| positions.next().is_some_and(|at| copies.binary_search(&at).is_err()));
 }
 
 /// Fills `scratch.parents` with the parent of every node. Zipkin gives the client span and the

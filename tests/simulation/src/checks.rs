@@ -281,9 +281,12 @@ impl Check<'_> {
         for value in answer.values.iter().map(|it| it.value.as_str()) {
             assert!(listed.insert(value), "{who}: the tag value {value} is listed twice");
             // Index segments may list the values of downsampled traces until they expire.
+            // Tag values come from all copies of a span, so a masked one adds its placeholder.
             let is_known = |trace: &Trace| {
-                trace.fate != Fate::Deleted
-                    && trace.spans.iter().any(|span| trace.may_show(span, value))
+                let has_value = |span: &Span| {
+                    trace.may_show(span, value) || span.has_masked_copy && value == REDACTED
+                };
+                trace.fate != Fate::Deleted && trace.spans.iter().any(has_value)
             };
             let own: Vec<_> = model.traces.values().filter(|it| it.user == value).collect();
             assert!(

@@ -102,6 +102,8 @@ pub struct Span {
     pub may_stay_masked: bool,
     /// It was first sent while a mask was in force, so no undo has its original.
     pub has_arrived_masked: bool,
+    /// It was sent again, and one of its copies arrived masked.
+    pub has_masked_copy: bool,
 }
 
 /// The effect of a request to delete or mask on one trace.

@@ -178,10 +178,6 @@ impl Simulation {
             self.reach(Situation::BackupMergedAfterErasure);
         }
         undone.retain(|_| undoes_all || !self.random.one_in(3));
-        if undone.iter().any(|request| request.is_mask) {
-            // As the manual says: a restore replaces the masked copies of resent spans only in blocks.
-            self.flush();
-        }
         let ids = undone.iter().map(|request| request.id).collect();
         objects.retain(|path, _| !path.ends_with(MARK));
         let undo = if undone.is_empty() { Undo::None } else { Undo::Only(ids) };

@@ -123,11 +123,8 @@ impl Simulation {
 
     /// Sends the young spans of a trace again.
     pub fn resend(&mut self) {
-        let is_meant = |tenant: &Tenant, trace: &Trace| {
-            // A known limit: after an undo, the original of a span that arrived masked is another span.
-            let has_masked_span = trace.spans.iter().any(|span| span.has_arrived_masked);
-            !trace.is_erasing() && !has_masked_span && is_young(tenant, trace)
-        };
+        let is_meant =
+            |tenant: &Tenant, trace: &Trace| !trace.is_erasing() && is_young(tenant, trace);
         let Some(id) = self.any_trace(is_meant) else { return };
         self.note(format!("  trace {id:x}"));
         self.resend_from(id, 0);
@@ -142,7 +139,13 @@ impl Simulation {
         );
         let trace = self.tenant_mut().traces.get_mut(&id).unwrap();
         trace.is_live = true;
-        trace.spans[first..].iter_mut().for_each(|span| span.copies += attempts);
+        let arrives_unmasked = !trace.is_erasing();
+        for span in &mut trace.spans[first..] {
+            span.copies += attempts;
+            span.has_masked_copy |= span.has_arrived_masked || !arrives_unmasked;
+            // An original replaces the masked copy that arrived before it.
+            span.has_arrived_masked &= !arrives_unmasked;
+        }
     }
 
     /// Sends the original spans of the erased traces again. Those of a deletion must be discarded. Those of a

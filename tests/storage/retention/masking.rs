@@ -93,6 +93,48 @@ fn a_finished_mask_keeps_and_masks_late_and_resent_spans() {
     }
 }
 
+#[test]
+fn spans_that_were_also_sent_during_a_cancelled_mask_count_once() {
+    let (dir, mut settings) = Skein::settings();
+    let undoable = json!({ "compactor": { "compaction": { "compacted_block_retention": "1h" } } });
+    merge(&mut settings, undoable);
+    let server = Server::start(settings);
+    let client = server.client().clone();
+    let ingesters = vec![client.clone()];
+    let skein = Skein { ingesters, client, single: Some(server), _cluster: None, dir };
+    let [before, after, during] = [1, 2, 3].map(|number| span(1, number, "step", MAIL));
+
+    send(&skein, MAIL, vec![before.clone()]);
+    succeed(&skein, &["mask", "--id=1", ANY_MAIL, "--yes"]);
+    until("the rewrite", PATIENCE, || receipts(&skein)[0]["state"] == "rewritten");
+    send(&skein, MAIL, vec![before, after.clone(), during]);
+    let request = receipts(&skein)[0]["id"].as_str().unwrap().to_owned();
+    succeed(&skein, &["deletions", &request, "--cancel", "--wait"]);
+    send(&skein, MAIL, vec![after]);
+
+    let original = json!(["step", MAIL, MAIL]);
+    let expected = json!([original, original, ["step", "[redacted]", "[redacted]"]]);
+    for _ in 0..2 {
+        assert_eq!(stored(&skein), expected);
+        skein.run_indexing();
+    }
+}
+
+#[test]
+fn a_sender_cannot_hide_a_value_by_resending_its_span_masked() {
+    let skein = Skein::single();
+    send(&skein, "team", vec![span(1, 1, "step", MAIL), span(2, 1, "step", MAIL)]);
+    send(&skein, "team", vec![span(1, 1, "step", "[redacted]"), span(2, 1, "twin", "[redacted]")]);
+    let original = json!(["step", MAIL, "team"]);
+    let twin = json!(["twin", "[redacted]", "team"]);
+    for _ in 0..2 {
+        let mut rows = stored(&skein).as_array().unwrap().clone();
+        rows.sort_by_key(Value::to_string);
+        assert_eq!(rows, [original.clone(), original.clone(), twin.clone()]);
+        skein.run_indexing();
+    }
+}
+
 fn masks_from_acceptance(skein: &Skein) {
     send(skein, "team", vec![span(1, 2, "step", MAIL)]);
     succeed(skein, &["mask", "--id=1", ANY_MAIL, "--yes"]);

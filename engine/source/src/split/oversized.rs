@@ -19,7 +19,10 @@ use skein_catalog::ranges::Ranges;
 use skein_spans::{
     append::{parents, with_parent_ids},
     builder::SpanBuilder,
-    content::Details,
+    content::{
+        Details,
+        masked::{Outline, masked_copies},
+    },
     schema::Column,
 };
 use tokio::sync::OnceCell;
@@ -57,8 +60,14 @@ const PARTS_AT_ONCE: usize = 16;
 /// The spans whose whole content is in memory at the same time.
 const SPANS_AT_ONCE: usize = 4096;
 
-/// A hash that duplicates share, and the amount of detail by which one of them is chosen.
-type Content = (u64, Details);
+/// What the comparison of copies needs of a span.
+struct Content {
+    /// Duplicates have the same hash.
+    hash: u64,
+    /// The duplicate with the most details stays.
+    details: Details,
+    outline: Outline,
+}
 
 /// The parts of one oversized trace in some sources.
 pub struct OversizedTrace<'a> {
@@ -225,19 +234,22 @@ impl<'a> OversizedTrace<'a> {
             }
             shared[last].sort_unstable();
             let mut spans = Vec::new();
+            let mut outlines = Vec::new();
             for position in 0..all.len() {
-                for (row, (hash, details)) in
-                    self.contents(all[position], &shared[position]).await?
-                {
-                    spans.push((hash, Reverse(details), (position as u64) << 32 | row as u64));
+                for (row, content) in self.contents(all[position], &shared[position]).await? {
+                    let entry = (position as u64) << 32 | row as u64;
+                    spans.push((content.hash, Reverse(content.details), entry));
+                    outlines.push(content.outline);
                 }
             }
+            let masked = masked_copies(&outlines).into_iter();
+            let mut dropped: Vec<u64> = masked.map(|(copy, _)| spans[copy].2).collect();
             spans.sort_unstable();
-            Ok(spans
-                .chunk_by(|a, b| a.0 == b.0)
-                .flat_map(|same| &same[1..])
-                .map(|it| it.2)
-                .collect())
+            let poorer = spans.chunk_by(|a, b| a.0 == b.0).flat_map(|same| &same[1..]);
+            dropped.extend(poorer.map(|&(_, _, entry)| entry));
+            dropped.sort_unstable();
+            dropped.dedup();
+            Ok(dropped)
         };
         self.cache.results.or_else(self.name("duplicates", all), compare.boxed()).await
     }
@@ -269,10 +281,14 @@ impl<'a> OversizedTrace<'a> {
             builder.append_batch(&batch, source.schema(), source.resources(), source.scopes())?;
             let set = builder.snapshot();
             for (at, &row) in own.iter().enumerate() {
-                let (content, mut hasher) = (set.content((0, at as u32)), DefaultHasher::new());
-                (set.chunks[0].span_id[at], set.chunks[0].start_unix_nano[at], content.essence())
-                    .hash(&mut hasher);
-                contents.push((row, (hasher.finish(), content.details())));
+                let content = set.content((0, at as u32));
+                let identity = (set.chunks[0].span_id[at], set.chunks[0].start_unix_nano[at]);
+                let essence = content.essence();
+                let mut hasher = DefaultHasher::new();
+                (identity, &essence).hash(&mut hasher);
+                let hash = hasher.finish();
+                let outline = essence.outline(identity);
+                contents.push((row, Content { hash, details: content.details(), outline }));
             }
         }
         Ok(contents)

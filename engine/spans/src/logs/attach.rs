@@ -17,7 +17,7 @@ use crate::{
     attributes::AttributeChunk,
     builder::{ODD_PARENT_IS_ZERO, ODD_STATUS_IS_EMPTY, SpanBuilder, SpanFields},
     columns::BytesColumn,
-    content::{SpanContent, rare_at},
+    content::{SpanContent, masked::masked_copies, rare_at},
     event::{Event, key_value},
     otlp::{
         decode::DecodeError,
@@ -186,8 +186,20 @@ impl SpanBuilder {
             spans.resize_with(spans.len().max(at + 1), Vec::new);
             spans[at].push((content, *row));
         }
-        for mut copies in spans {
+        for copies in &mut spans {
             copies.sort_by_cached_key(|(content, _)| content.details());
+        }
+        // A masked copy counts as poorer than any copy of its original.
+        let outline = |copies: &Vec<(&SpanContent, RowRef)>| {
+            let (content, (chunk, row)) = copies[0];
+            content.essence().outline(set.chunks[chunk as usize].start_unix_nano[row as usize])
+        };
+        let outlines: Vec<_> = spans.iter().map(outline).collect();
+        for (copy, original) in masked_copies(&outlines) {
+            let masked = std::mem::take(&mut spans[copy]);
+            spans[original].splice(0..0, masked);
+        }
+        for mut copies in spans {
             let Some((richest, row)) = copies.pop() else { continue };
             self.enrich_span(set, (row, &richest.events), &copies, std::mem::take(&mut records));
         }

@@ -45,6 +45,7 @@ pub(super) fn extend_masked_traces(world: &mut Simulation) {
     send_new_user(world);
     take(world, &[Index, mask, Resend, Index, Cancel, Pass(Nanos(HOUR)), Index]);
     assert!(world.reached.contains_key(&Situation::RequestUndone));
+    take(world, &[Resend, Resend, Resend, Index]);
     for masks in 1..=3 {
         send_new_user(world);
         take(world, &[Index, mask, Resend, Index, Pass(Nanos(20 * MINUTE)), Resend]);
