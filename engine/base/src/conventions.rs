@@ -2,10 +2,16 @@
 //! it ran, and how it ended. In each list, the first attribute that a span has decides.
 //!
 //! Rollup tables take dimensions from these lists by position, so reordering one needs a new table version.
-//! The web UI has a copy of [`TARGET`] in `ui/app/ask/targets.ts`, which a test compares.
+//! `ui/app/ask/conventions.ts` repeats the lists that the web UI needs, and a test compares them.
 
-/// The name that the caller's configuration gives to the remote service.
+/// The service at the other end of a call, in the conventions before 1.39.
 pub const PEER_SERVICE: &str = "peer.service";
+/// The service that a client or producer span calls. On a server span, the first of these names the
+/// span's own service.
+pub const CALLED_SERVICE: [&str; 3] = ["server.service.name", "service.peer.name", PEER_SERVICE];
+/// The service that called a server or consumer span. On a client span, the first of these names the
+/// span's own service.
+pub const CALLING_SERVICE: [&str; 3] = ["client.service.name", CALLED_SERVICE[1], PEER_SERVICE];
 /// The host name of a server.
 pub const SERVER_ADDRESS: &str = "server.address";
 /// The earlier name of [`SERVER_ADDRESS`].
@@ -33,20 +39,40 @@ pub const STATEMENT: [&str; 2] = ["db.query.text", "db.statement"];
 /// The queue or topic of a message.
 pub const QUEUE: [&str; 2] = ["messaging.destination.name", "messaging.destination"];
 /// RabbitMQ's routing key. With the default exchange, it is the name of the queue.
-pub const ROUTING_KEY: [&str; 2] =
-    ["messaging.rabbitmq.destination.routing_key", "messaging.rabbitmq.routing_key"];
+pub const ROUTING_KEY: [&str; 3] = [
+    "rabbitmq.destination.routing_key",
+    "messaging.rabbitmq.destination.routing_key",
+    "messaging.rabbitmq.routing_key",
+];
+/// The partition of a topic.
+pub const PARTITION: [&str; 4] = [
+    "messaging.destination.partition.id",
+    "messaging.kafka.destination.partition",
+    "messaging.kafka.source.partition",
+    "messaging.kafka.partition",
+];
 /// The product of a message broker, such as `kafka`.
-pub const MESSAGING_SYSTEM: &str = "messaging.system";
+pub const MESSAGING_SYSTEM: [&str; 2] = ["messaging.system.name", "messaging.system"];
 /// The name of a database within its server.
 pub const DATABASE_NAME: [&str; 2] = ["db.namespace", "db.name"];
 /// The command of a database call, such as `find`.
 pub const DATABASE_OPERATION: [&str; 2] = ["db.operation.name", "db.operation"];
 /// The table or collection of a database call.
-pub const COLLECTION: [&str; 3] = ["db.collection.name", "db.mongodb.collection", "db.sql.table"];
-/// The interface of a remote procedure call.
-pub const RPC_SERVICE: &str = "rpc.service";
-/// The status of a gRPC call, as a name or a number.
-pub const RPC_STATUS: [&str; 2] = ["rpc.response.status_code", "rpc.grpc.status_code"];
+pub const COLLECTION: [&str; 5] = [
+    "db.collection.name",
+    "db.mongodb.collection",
+    "db.sql.table",
+    "db.cassandra.table",
+    "db.cosmosdb.container",
+];
+/// The interface of a remote procedure call. Since 1.39, it is a prefix of the method.
+pub const RPC_SERVICE: [(&str, TargetForm); 2] =
+    [("rpc.service", TargetForm::Host), ("rpc.method", TargetForm::RpcMethod)];
+/// The status of a gRPC call, as a number.
+pub const GRPC_STATUS: &str = "rpc.grpc.status_code";
+/// The status of a remote procedure call, as a name or a number.
+pub const RPC_STATUS: [&str; 4] =
+    ["rpc.status_code", "rpc.response.status_code", GRPC_STATUS, "rpc.connect_rpc.error_code"];
 
 /// The resource attributes with the version of a service.
 pub const VERSION: [&str; 2] = ["service.version", "container.image.tag"];
@@ -59,16 +85,52 @@ pub const ZONE: [&str; 2] = ["cloud.availability_zone", "topology.kubernetes.io/
 
 /// The attributes that name the target of a client span. Call tables store these names, so a change
 /// needs a new version of the rollup tables.
-pub const TARGET: [(&str, TargetForm); 8] = [
+pub const TARGET: [(&str, TargetForm); 10] = [
     (SERVER_ADDRESS, TargetForm::Host),
     (PEER_NAME, TargetForm::Host),
-    (PEER_SERVICE, TargetForm::Host),
+    (CALLED_SERVICE[0], TargetForm::Host),
+    (CALLED_SERVICE[1], TargetForm::Host),
+    (CALLED_SERVICE[2], TargetForm::Host),
     ("http.host", TargetForm::Host),
     (URL[0], TargetForm::Url),
     (URL[1], TargetForm::Url),
     (DATABASE_SYSTEM[0], TargetForm::Database),
     (DATABASE_SYSTEM[1], TargetForm::Database),
 ];
+
+/// The names that one attribute has had.
+const SYNONYMS: &[&[&str]] = &[
+    &CALLED_SERVICE,
+    &CALLING_SERVICE,
+    &[SERVER_ADDRESS, PEER_NAME, "http.host"],
+    &SOCKET_ADDRESS,
+    &PORT,
+    &URL,
+    &[PATH[2], PATH[3]],
+    &HTTP_METHOD,
+    &HTTP_STATUS,
+    &USER_AGENT,
+    &DATABASE_SYSTEM,
+    &STATEMENT,
+    &QUEUE,
+    &ROUTING_KEY,
+    &PARTITION,
+    &MESSAGING_SYSTEM,
+    &DATABASE_NAME,
+    &DATABASE_OPERATION,
+    &COLLECTION,
+    &RPC_STATUS,
+    &["client.address", "http.client_ip"],
+    &["deployment.environment.name", "deployment.environment"],
+    &["messaging.operation.type", "messaging.operation"],
+    &["rpc.system.name", "rpc.system"],
+    &["url.scheme", "http.scheme"],
+];
+
+/// Returns whether two keys name the same attribute, in any version of the conventions.
+pub fn are_synonyms(one: &str, other: &str) -> bool {
+    SYNONYMS.iter().any(|names| names.contains(&one) && names.contains(&other))
+}
 
 /// How an attribute names a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,13 +141,19 @@ pub enum TargetForm {
     Url,
     /// The value is a database system.
     Database,
+    /// The value is a method with its interface, such as `shop.Cart/Get`.
+    RpcMethod,
 }
 
 impl TargetForm {
     /// Returns the target that an attribute's value names, without credentials.
     #[inline]
     pub fn name(self, value: &str) -> Option<&str> {
-        let name = if self == Self::Url { split_url(value).0 } else { value };
+        let name = match self {
+            Self::Url => split_url(value).0,
+            Self::RpcMethod => value.rsplit_once('/')?.0,
+            Self::Host | Self::Database => value,
+        };
         (!name.is_empty()).then_some(name)
     }
 }
@@ -120,18 +188,24 @@ mod tests {
     }
 
     #[test]
-    fn the_web_ui_names_targets_by_the_same_attributes() {
-        let script = include_str!("../../../ui/app/ask/targets.ts");
-        let hosts = TARGET.iter().take_while(|it| it.1 == TargetForm::Host);
-        let hosts: Vec<&str> = hosts.map(|it| it.0).collect();
-        assert_eq!([&hosts[..], &URL, &DATABASE_SYSTEM].concat(), TARGET.map(|it| it.0));
-        for line in [
-            format!("const HOST_KEYS = {hosts:?};"),
-            format!("const URL_KEYS = {URL:?};"),
-            format!("const DATABASE_KEYS = {DATABASE_SYSTEM:?};"),
-            "const KEYS = [...HOST_KEYS, ...URL_KEYS, ...DATABASE_KEYS];".to_owned(),
-        ] {
-            assert!(script.contains(&line), "{line}");
+    fn the_web_ui_has_the_same_lists() {
+        let script = include_str!("../../../ui/app/ask/conventions.ts");
+        let script: String = script.split_whitespace().collect();
+        let script = script.replace(",]", "]");
+        let hosts = TARGET.iter().take_while(|(_, form)| *form == TargetForm::Host);
+        let hosts: Vec<&str> = hosts.map(|(key, _)| *key).collect();
+        assert_eq!([&hosts[..], &URL, &DATABASE_SYSTEM].concat(), TARGET.map(|(key, _)| key));
+        let lists: [(&str, &[&str]); 6] = [
+            ("HOST_KEYS", &hosts),
+            ("URL_KEYS", &URL),
+            ("DATABASE_KEYS", &DATABASE_SYSTEM),
+            ("PORT_KEYS", &PORT),
+            ("HTTP_STATUS_KEYS", &HTTP_STATUS),
+            ("RPC_STATUS_KEYS", &RPC_STATUS),
+        ];
+        for (name, keys) in lists {
+            let declaration = format!("const{name}:string[]={keys:?};").replace(' ', "");
+            assert!(script.contains(&declaration), "{declaration}");
         }
     }
 }

@@ -8,14 +8,6 @@ use crate::{
     wording,
 };
 
-/// The partition of a topic, in the current and earlier conventions.
-const PARTITION: [&str; 4] = [
-    "messaging.destination.partition.id",
-    "messaging.kafka.destination.partition",
-    "messaging.kafka.source.partition",
-    "messaging.kafka.partition",
-];
-
 /// gRPC's statuses in the order of their numbers, each with the equivalent HTTP status code.
 const RPC_STATUSES: [(&str, i64); 17] = [
     ("OK", 200),
@@ -82,13 +74,13 @@ pub(crate) fn keys() -> Vec<(Label, Key<'static>)> {
         (Label::DatabaseSystem, &conventions::DATABASE_SYSTEM),
         (Label::Queue, &conventions::QUEUE),
         (Label::Queue, &conventions::ROUTING_KEY),
-        (Label::Partition, &PARTITION),
+        (Label::Partition, &conventions::PARTITION),
         (Label::SocketPort, &[conventions::SOCKET_PORT]),
         (Label::RpcStatus, &conventions::RPC_STATUS),
         (Label::DatabaseName, &conventions::DATABASE_NAME),
         (Label::DatabaseOperation, &conventions::DATABASE_OPERATION),
         (Label::Collection, &conventions::COLLECTION),
-        (Label::MessagingSystem, &[conventions::MESSAGING_SYSTEM]),
+        (Label::MessagingSystem, &conventions::MESSAGING_SYSTEM),
     ];
     let mut keys = vec![
         (Label::Reason, Key::StatusMessage),
@@ -155,9 +147,10 @@ impl<'a> Labels<'a> {
         self.keys[id.0 as usize].filter(|it| it.0 == Label::RpcStatus)?;
         let number = match self.spans.value(id) {
             Value::Int(number) => usize::try_from(number).ok(),
-            Value::Text(text) => {
-                RPC_STATUSES.iter().position(|it| it.0 == text).or(text.parse().ok())
-            }
+            Value::Text(text) => RPC_STATUSES
+                .iter()
+                .position(|it| it.0.eq_ignore_ascii_case(text))
+                .or(text.parse().ok()),
             _ => None,
         };
         RPC_STATUSES.get(number?).copied()

@@ -47,7 +47,8 @@ pub(crate) fn naming_keys() -> impl Iterator<Item = (&'static str, TargetForm)> 
         .copied()
         .chain(details.map(|it| (it, TargetForm::Host)))
         .chain(systems.iter().copied())
-        .chain([RPC_SERVICE, MESSAGING_SYSTEM].map(|it| (it, TargetForm::Host)))
+        .chain(RPC_SERVICE)
+        .chain(MESSAGING_SYSTEM.map(|it| (it, TargetForm::Host)))
 }
 
 /// Returns the precedence and the form of an attribute that names a target, and the name.
@@ -270,7 +271,11 @@ pub(crate) fn condition(visits: &Visits<'_>, node: usize) -> Option<String> {
         let pattern = format!("[^/]*//([^/]*@)?{}([/?#].*)?", escaped(name));
         return Some(format!("{field} =~ {}", quoted(&pattern)));
     }
-    let mut condition = format!("{field} = {}", quoted(name));
+    let mut condition = if form == TargetForm::RpcMethod {
+        format!("{field} =~ {}", quoted(&format!("{}/[^/]*", escaped(name))))
+    } else {
+        format!("{field} = {}", quoted(name))
+    };
     if address.len() > name.len()
         && let Some(id) = visits.labels.attribute(row, port_label(&visits.labels, row))
         && let Value::Int(port) = spans.value(id)

@@ -1,5 +1,6 @@
 //! Finds the name, value or pattern that was probably meant, among those that spans have.
 
+use skein_base::conventions::are_synonyms;
 use skein_traceql::{AttributeScope, CompareOp, FieldExpr, FieldRef, Static, compile_pattern};
 
 use crate::text::{closest, table};
@@ -11,25 +12,6 @@ const LISTED_WIDTH_MAX: usize = 40;
 /// Longer texts are not checked for typing errors. The cost of a check is the product of two
 /// lengths, and nobody types such a text.
 const TYPED_BYTES_MAX: usize = 200;
-
-/// Attributes that OpenTelemetry has renamed: the old name, then the new one.
-const RENAMED: &[(&str, &str)] = &[
-    ("db.name", "db.namespace"),
-    ("db.operation", "db.operation.name"),
-    ("db.statement", "db.query.text"),
-    ("db.system", "db.system.name"),
-    ("deployment.environment", "deployment.environment.name"),
-    ("http.client_ip", "client.address"),
-    ("http.host", "server.address"),
-    ("http.method", "http.request.method"),
-    ("http.scheme", "url.scheme"),
-    ("http.status_code", "http.response.status_code"),
-    ("http.target", "url.path"),
-    ("http.url", "url.full"),
-    ("http.user_agent", "user_agent.original"),
-    ("net.peer.name", "server.address"),
-    ("net.peer.port", "server.port"),
-];
 
 /// A value that an attribute has on some spans.
 pub(super) struct StoredValue {
@@ -203,10 +185,7 @@ pub(super) fn is_unknown(field: &FieldRef, names: &[FieldRef]) -> bool {
 /// Returns the one of `names` that was probably meant by the attribute `field`.
 pub(super) fn other_name<'a>(field: &FieldRef, names: &'a [FieldRef]) -> Option<&'a FieldRef> {
     let name = field.attribute_key();
-    let is_renamed = |known: &&FieldRef| {
-        let known = known.attribute_key();
-        RENAMED.contains(&(known, name)) || RENAMED.contains(&(name, known))
-    };
+    let is_renamed = |known: &&FieldRef| are_synonyms(known.attribute_key(), name);
     let same = names.iter().find(|known| known.attribute_key() == name);
     same.or_else(|| names.iter().find(is_renamed)).or_else(|| {
         let typed = Some(field.to_string()).filter(|typed| typed.len() <= TYPED_BYTES_MAX)?;

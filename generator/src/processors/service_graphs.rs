@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_base::conventions::{PEER_SERVICE, SERVER_ADDRESS, SOCKET_ADDRESS, SOCKET_PORT};
+use skein_base::conventions::{
+    CALLED_SERVICE, CALLING_SERVICE, SERVER_ADDRESS, SOCKET_ADDRESS, SOCKET_PORT,
+};
 use skein_base::error::Result;
 use skein_spans::{SpanId, TraceId};
 use smallvec::SmallVec;
@@ -50,9 +52,9 @@ const USER: &str = "user";
 /// apart could miss each other.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Attributes that name the server of a database, most trusted first. `network.peer.port` is only
-/// the port that belongs to `network.peer.address`.
-const DATABASE_PEERS: [&str; 4] = [PEER_SERVICE, SERVER_ADDRESS, SOCKET_ADDRESS[0], SOCKET_PORT];
+/// Attributes with the address of a database, most trusted first. `network.peer.port` is only the
+/// port that belongs to `network.peer.address`.
+const DATABASE_ADDRESS: [&str; 3] = [SERVER_ADDRESS, SOCKET_ADDRESS[0], SOCKET_PORT];
 
 /// The attribute that marks a server span of Zipkin that has the same id as its client span.
 const SHARED: &str = "zipkin.shared";
@@ -64,9 +66,13 @@ pub struct ServiceGraphs {
     parts: ServiceGraphsParts,
     names: LabelNames,
     dimensions: Vec<usize>,
-    peers: Vec<usize>,
+    /// The attributes by which a client span names its server.
+    servers: Vec<usize>,
+    /// The attributes by which a server span names its client.
+    callers: Vec<usize>,
     databases: Vec<usize>,
-    database_peers: [usize; 4],
+    database_services: [usize; 3],
+    database_address: [usize; 3],
     shared: usize,
     filters: Filters,
     weights: Weights,
@@ -148,12 +154,19 @@ impl ServiceGraphs {
         });
         let mut places =
             |names: &[String]| names.iter().map(|name| wanted.attribute(name)).collect::<Vec<_>>();
+        // Both spans of a call may have `client.service.name` and `server.service.name`. One of the
+        // two names the span's own service, and no peer.
+        let peers_without = |own: &str| -> Vec<String> {
+            settings.peer_attributes.iter().filter(|name| *name != own).cloned().collect()
+        };
         Ok(Self {
             parts,
             dimensions: places(&settings.dimensions),
-            peers: places(&settings.peer_attributes),
+            servers: places(&peers_without(CALLING_SERVICE[0])),
+            callers: places(&peers_without(CALLED_SERVICE[0])),
             databases: places(&settings.database_name_attributes),
-            database_peers: DATABASE_PEERS.map(|name| wanted.attribute(name)),
+            database_services: CALLED_SERVICE.map(|name| wanted.attribute(name)),
+            database_address: DATABASE_ADDRESS.map(|name| wanted.attribute(name)),
             shared: wanted.attribute(SHARED),
             filters: Filters::new(&settings.filter_policies, wanted)?,
             weights: Weights::new(
@@ -418,8 +431,9 @@ impl ServiceGraphs {
         let Some(name) = self.databases.iter().map(of).find(|it| *it != EMPTY) else {
             return EMPTY;
         };
-        let [service, server, address, port] =
-            self.database_peers.map(|at| batch.spans.attribute(row, at));
+        let service = Self::first_of_span(batch, row, &self.database_services);
+        let [server, address, port] =
+            self.database_address.map(|at| batch.spans.attribute(row, at));
         match (service, server, address, port) {
             (EMPTY, EMPTY, EMPTY, _) => name,
             (EMPTY, EMPTY, address, EMPTY) => address,
@@ -457,7 +471,8 @@ impl Processor for ServiceGraphs {
                 continue;
             }
             let database = if kind == kinds::CLIENT { self.database(batch, row) } else { EMPTY };
-            let peer = Self::first_of_span(batch, row, &self.peers);
+            let peers = if side == Side::Client { &self.servers } else { &self.callers };
+            let peer = Self::first_of_span(batch, row, peers);
             let weight = self.weights.of(spans, row, batch.resources);
             let has_prefix = self.settings.enable_client_server_prefix;
             let update = |edge: &mut Edge| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skein_base::{
     clock::go_duration,
+    conventions::{CALLED_SERVICE, CALLING_SERVICE},
     error::{Error, Result},
 };
 
@@ -222,7 +223,14 @@ impl Default for ServiceGraphsSettings {
             enable_client_server_prefix: false,
             enable_messaging_system_latency_histogram: false,
             enable_virtual_node_label: false,
-            peer_attributes: texts(&["peer.service", "db.name", "db.system", "db.system.name"]),
+            peer_attributes: texts(
+                &[
+                    &CALLING_SERVICE[..1],
+                    &CALLED_SERVICE,
+                    &["db.name", "db.system", "db.system.name"],
+                ]
+                .concat(),
+            ),
             database_name_attributes: texts(&[
                 "db.namespace",
                 "db.name",

@@ -1,19 +1,25 @@
 // Why a span failed if its status has no message: an exception, a logged error, or else a status code.
 
 import { type Row, sql } from "./api.ts";
+import { HTTP_STATUS_KEYS, RPC_STATUS_KEYS } from "./conventions.ts";
 import { text, time } from "./sql.ts";
 
 const GRPC_CODES = `OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS PERMISSION_DENIED
   RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE DATA_LOSS
   UNAUTHENTICATED`.split(/\s+/);
 
+type CodeAttribute = [key: string, show: (value: string) => string];
+
+function rpcCode(key: string): CodeAttribute {
+  if (key === "rpc.grpc.status_code") return [key, (value) => `gRPC ${GRPC_CODES[Number(value)] ?? value}`];
+  return [key, (value) => `RPC ${value}`];
+}
+
 /** The attributes that hold a status code. The first that is present counts. */
-export const CODES: [string, (value: string) => string][] = [
+export const CODES: CodeAttribute[] = [
   // Failed gRPC calls have the HTTP status 200, so their own code comes first.
-  ["rpc.grpc.status_code", (value) => `gRPC ${GRPC_CODES[Number(value)] ?? value}`],
-  ["rpc.response.status_code", (value) => `RPC ${value}`],
-  ["http.response.status_code", (value) => `HTTP ${Number(value) || value}`],
-  ["http.status_code", (value) => `HTTP ${Number(value) || value}`],
+  ...RPC_STATUS_KEYS.map(rpcCode),
+  ...HTTP_STATUS_KEYS.map((key): CodeAttribute => [key, (value) => `HTTP ${Number(value) || value}`]),
   ["db.response.status_code", (value) => `code ${value}`],
   ["process.exit.code", (value) => `exit ${value}`],
   ["error.type", (value) => value],

@@ -1,15 +1,11 @@
 // The remote side of a client span, according to OpenTelemetry's current and earlier semantic conventions.
 
+import { DATABASE_KEYS, HOST_KEYS, PORT_KEYS, URL_KEYS } from "./conventions.ts";
 import { text } from "./sql.ts";
 import { oneOf, quote } from "./traceql.ts";
 
-// These lists are a copy of `TARGET` in engine/base/src/conventions.rs, whose test compares them.
-const HOST_KEYS = ["server.address", "net.peer.name", "peer.service", "http.host"];
-const URL_KEYS = ["url.full", "http.url"];
-const DATABASE_KEYS = ["db.system.name", "db.system"];
 /** The first attribute that is present names the target. */
 const KEYS = [...HOST_KEYS, ...URL_KEYS, ...DATABASE_KEYS];
-const PORT_KEYS = ["server.port", "net.peer.port"];
 
 function attributeValue(key: string): string {
   const value = `attr(${text(`span.${key}`)})`;

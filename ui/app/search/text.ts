@@ -1,5 +1,6 @@
 // Turns what people type into TraceQL: a condition without braces, `key=value` pairs, or a text to look for.
 
+import { HTTP_STATUS_KEYS } from "../ask/conventions.ts";
 import { attribute, containing, isAmbiguous, quote } from "../ask/traceql.ts";
 
 /** A query begins with a filter, an aggregate or a comment. `{"error": …` is a piece of a message. */
@@ -22,7 +23,7 @@ const PAIR = new RegExp(
   "i",
 );
 /** A span's own status is never a number, so `status=500` means these. */
-const HTTP_STATUS_FIELDS = ["span.http.response.status_code", "span.http.status_code"];
+const HTTP_STATUS_FIELDS = HTTP_STATUS_KEYS.map((key) => `span.${key}`);
 /** Attributes that only events have. */
 const EVENT_KEY = /^(exception\.|log\.(body|severity_number|severity_text)$)/;
 

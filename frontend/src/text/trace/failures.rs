@@ -1,5 +1,6 @@
 //! Why a span failed, in a few words.
 
+use skein_base::conventions::{GRPC_STATUS, HTTP_STATUS, RPC_STATUS};
 use skein_proto::otlp::{
     common::v1::KeyValue,
     trace::v1::{Span, span::Event},
@@ -8,16 +9,14 @@ use skein_proto::otlp::{
 use super::{logs, picture::shown};
 
 /// Attributes with the status code of a call, each with the words that stand before its value.
-const CODES: [(&str, &str); 7] = [
-    ("http.response.status_code", "HTTP "),
-    ("http.status_code", "HTTP "),
-    (GRPC_CODE, "gRPC "),
-    ("rpc.response.status_code", "RPC "),
-    ("db.response.status_code", "database code "),
-    ("process.exit.code", "exit code "),
-    ("error.type", ""),
+const CODES: [(&[&str], &str); 6] = [
+    (&HTTP_STATUS, "HTTP "),
+    (&[GRPC_STATUS], "gRPC "),
+    (&RPC_STATUS, "RPC "),
+    (&["db.response.status_code"], "database code "),
+    (&["process.exit.code"], "exit code "),
+    (&["error.type"], ""),
 ];
-const GRPC_CODE: &str = "rpc.grpc.status_code";
 
 /// The names of gRPC's status codes, by number.
 const GRPC_NAMES: [&str; 17] = [
@@ -68,14 +67,15 @@ pub(super) fn exception(event: &Event) -> Option<String> {
 }
 
 fn code(span: &Span) -> Option<String> {
-    CODES.iter().find_map(|(key, words)| {
-        let code = text_of(&span.attributes, key)?;
+    CODES.iter().find_map(|(keys, words)| {
+        let code = keys.iter().find_map(|key| text_of(&span.attributes, key))?;
         let number = code.parse::<usize>().ok();
         // A call of gRPC fails with the HTTP code 200, so a later attribute has the reason.
         if *words == "HTTP " && number.is_some_and(|number| (200..300).contains(&number)) {
             return None;
         }
-        let name = number.and_then(|number| GRPC_NAMES.get(number)).filter(|_| *key == GRPC_CODE);
+        let name =
+            number.and_then(|number| GRPC_NAMES.get(number)).filter(|_| *keys == [GRPC_STATUS]);
         Some(format!("{words}{}", name.map_or(code.as_str(), |name| *name)))
     })
 }
