@@ -653,9 +653,6 @@ test("a mistake is mended with what the server suggests, functions included", as
   await page.waitForURL(/quantile_over_time/);
   const first = page.getByRole("region", { name: "Query 1" });
   await first.getByRole("region", { name: "Series" }).waitFor();
-  await first.getByRole("button", { name: "Compute exact quantiles" }).click();
-  await first.getByText("These quantiles are estimates").waitFor({ state: "detached" });
-  assert.match(await field.inputValue(), /\.95\) with \(exact=true\)$/);
 });
 
 test("the table of traces follows the selection", async () => {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { aroundAlert, filledRange, merged, slidingRanges, withoutThresholds } from "../app/metrics/alert.ts";
 import { coloursOf, keysOf } from "../app/metrics/colours.ts";
-import { type Answer, finishedSteps, withExactQuantiles } from "../app/metrics/data.ts";
+import type { Answer } from "../app/metrics/data.ts";
 import { asQuery, traceqlOf } from "../app/search/text.ts";
 
 test("TraceQL stays as it is, and a condition gets its braces", () => {
@@ -27,20 +27,6 @@ test("TraceQL stays as it is, and a condition gets its braces", () => {
     ["status>=500", "(span.http.response.status_code >= 500 || span.http.status_code >= 500)"],
   ]) {
     assert.equal(asQuery(typed), `{ ${condition} }`);
-  }
-});
-
-test("a query with estimated quantiles has an exact form", () => {
-  const p99 = "{ } | quantile_over_time(duration, .99)";
-  for (const [query, exact] of [
-    [p99, `${p99} with (exact=true)`],
-    [`${p99} > 0.5 // slow`, `${p99} > 0.5 // slow\nwith (exact=true)`],
-    [`${p99} with (sample=0.1)`, `${p99} with (exact=true, sample=0.1)`],
-    [`${p99} with(exact = false)`, `${p99} with(exact=true)`],
-    [`${p99} with (exact=true)`, undefined],
-    ["{ } | rate()", undefined],
-  ]) {
-    assert.equal(withExactQuantiles(query ?? ""), exact);
   }
 });
 
@@ -93,11 +79,6 @@ test("a series has one colour on all charts, and the top series of each chart ha
   const key = (...labels: [string, string][]) => keysOf([{ labels }])[0];
   assert.equal(key(["service", "a"], ["p", "0.95"]), key(["service", "a"]));
   assert.equal(new Set(keysOf([{ labels: [["p", "0.5"]] }, { labels: [["p", "0.9"]] }])).size, 2);
-});
-
-test("a step is finished once its spans have had time to arrive", () => {
-  assert.equal(finishedSteps([30_000, 60_000, 90_000], 65_000), 1);
-  assert.equal(finishedSteps([30_000, 60_000, 90_000], 75_000), 2);
 });
 
 test("the thresholds are the comparisons at the end of a query", () => {

@@ -138,7 +138,8 @@ impl fmt::Display for Warning {
             Self::Estimated => f.write_str(
                 "Estimated: part of this time range is downsampled, so its values are extrapolated \
                  from the retained traces. They are exact for steps of whole minutes if the query \
-                 uses only built-in rollup attributes, or those in compaction.rollup_attributes.",
+                 uses only built-in rollup attributes, or those in compaction.rollup_attributes. \
+                 Quantiles of days that Skein 0.6 or earlier has downsampled are always estimates.",
             ),
             Self::Sampled { read, all } => write!(
                 f,

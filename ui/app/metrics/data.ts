@@ -3,7 +3,7 @@
 import { seconds } from "../ask/analysis.ts";
 import { json } from "../ask/api.ts";
 import { type AnyValue, type KeyValue, valueText } from "../ask/otlp.ts";
-import { ARRIVAL_MS, type Range } from "../time.ts";
+import type { Range } from "../time.ts";
 
 /** A span that stands for its series. */
 export interface Exemplar {
@@ -57,19 +57,6 @@ export async function query(
 ): Promise<Answer> {
   const parameters = new URLSearchParams({ q: text, ...seconds(range), step, exemplars: String(exemplars) });
   return read(await json<Sent>(`/api/metrics/query_range?${parameters}`, signal));
-}
-
-const QUANTILE = /\bquantile_over_time\b/;
-const EXACT = /\bexact\s*=\s*true\b/;
-const INEXACT = /\bexact\s*=\s*false\b/;
-const HINTS = /\bwith\s*\((?=[^()]*\)\s*$)/;
-
-/** Returns the query with `exact=true`, or undefined if it estimates no quantile. */
-export function withExactQuantiles(query: string): string | undefined {
-  if (!QUANTILE.test(query) || EXACT.test(query)) return undefined;
-  if (INEXACT.test(query)) return query.replace(INEXACT, "exact=true");
-  if (HINTS.test(query)) return query.replace(HINTS, "$&exact=true, ");
-  return `${query}${query.includes("//") ? "\n" : " "}with (exact=true)`;
 }
 
 const BOUND = "__bound";
@@ -138,11 +125,6 @@ function name(series: Series[]) {
       .map(([key, value]) => (key === "p" ? `p${Number((Number(value) * 100).toPrecision(12))}` : value || '""'))
       .join(" · ");
   }
-}
-
-/** Returns the number of steps that had ended, and whose spans had arrived, when the query ran at `now`. */
-export function finishedSteps(times: number[], now: number): number {
-  return times.filter((time) => time <= now - ARRIVAL_MS).length;
 }
 
 export function withoutGaps(values: Float64Array): Float64Array {

@@ -17,16 +17,7 @@ import { count, duration, type Range, stepOf } from "../time.ts";
 import { change, go, type Place, print } from "../url.ts";
 import { chartOf } from "./alert.ts";
 import { keysOf } from "./colours.ts";
-import {
-  type Exemplar,
-  finishedSteps,
-  isAdditive,
-  isDuration,
-  mean,
-  type Series,
-  withExactQuantiles,
-  withoutGaps,
-} from "./data.ts";
+import { type Exemplar, isAdditive, isDuration, mean, type Series, withoutGaps } from "./data.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
@@ -63,10 +54,9 @@ export function MetricsPlot(props: Props) {
   const every = step || `${Math.max(stepOf(range), Math.min(STEP_SECONDS_MIN, stepOf(range, STEPS_MIN)))}s`;
   const load = useLoad(
     async (signal) => {
-      const asked = Date.now();
       const chart = await chartOf(query, range, every, alert, EXEMPLARS, signal);
       // An outdated chart keeps the unit and the links of its own query.
-      return { ...chart, query, finished: finishedSteps(chart.times, asked) };
+      return { ...chart, query };
     },
     [query, range, every, alert],
   );
@@ -74,7 +64,7 @@ export function MetricsPlot(props: Props) {
   useLayoutEffect(() => report?.(!answer || answer.buckets ? [] : keysOf(answer.series)), [answer]);
   if (edit && load.problem?.includes("parse error at")) return null;
   if (!answer) return <LoadStatus load={load} />;
-  const { times, buckets, finished } = answer;
+  const { times, buckets } = answer;
   const keys = keysOf(answer.series);
   const series = answer.series.map((one, rank) => ({
     ...one,
@@ -85,7 +75,6 @@ export function MetricsPlot(props: Props) {
   const isTime = isDuration(answer.query);
   const show = (value: number) => (isTime ? duration(value * 1e9) : plain(value));
   const isStacked = style === "areas" && isAdditive(answer.query);
-  const exact = withExactQuantiles(query);
   const points = buckets
     ? []
     : apart(
@@ -101,7 +90,6 @@ export function MetricsPlot(props: Props) {
         points={isStacked ? [] : points}
         style={buckets ? "heat" : isStacked ? "areas" : "lines"}
         buckets={buckets}
-        finished={finished}
         thresholds={answer.thresholds}
         markers={alert ? [{ ms: alert, label: "Alert" }] : []}
         show={show}
@@ -125,20 +113,9 @@ export function MetricsPlot(props: Props) {
         <p class="chart-note quiet">Drawn as lines, because these values cannot be added up.</p>
       )}
       {answer.note && <p class="chart-note quiet">{answer.note}</p>}
-      {exact && (
-        <p class="chart-note quiet">
-          These quantiles are estimates, within 1.5 %.{" "}
-          {edit && (
-            <button class="link" type="button" onClick={() => edit(exact)}>
-              Compute exact quantiles
-            </button>
-          )}
-        </p>
-      )}
       {!buckets && (
         <SeriesTable
           series={series}
-          finished={finished}
           alerted={times.indexOf(alert)}
           query={answer.query}
           show={show}
@@ -183,8 +160,6 @@ type Line = Series & { colour: number };
 
 interface TableProps {
   series: Line[];
-  /** The number of complete steps. Only these count. */
-  finished: number;
   /** The step that ends at the alert, or -1. */
   alerted: number;
   query: string;
@@ -193,10 +168,9 @@ interface TableProps {
   place: Place;
 }
 
-function SeriesTable({ series, finished, alerted, query, show, mark, place }: TableProps) {
+function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) {
   const figure = (key: string, name: string, of: (values: Float64Array) => number): Column<Line> => {
-    const value = (line: Line) => {
-      const values = line.values.subarray(0, Math.max(finished, alerted + 1));
+    const value = ({ values }: Line) => {
       const figure = withoutGaps(values).length > 0 ? of(values) : Number.NaN;
       return Number.isNaN(figure) ? null : figure;
     };
@@ -264,7 +238,7 @@ export function OverTime({ query, range, utc }: { query: string; range: Range; u
   const { by = "resource.service.name" } = place.params;
   const [cursor, move] = useState<number | null>(null);
   const [measure, , pipeline] = MEASURES.find(([key]) => key === place.params.measure) ?? MEASURES[0];
-  const metrics = `${query} | ${pipeline} by (${by})${measure === "duration" ? " with (exact=true)" : ""}`;
+  const metrics = `${query} | ${pipeline} by (${by})`;
   return (
     <section class="card" aria-label="Over time">
       <header class="plot-head">

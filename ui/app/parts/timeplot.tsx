@@ -45,8 +45,6 @@ interface Props {
   markers?: { ms: number; label: string }[];
   /** Drawn as labelled horizontal lines. */
   thresholds?: number[];
-  /** The number of steps that are complete. The later ones are still filling, and are drawn faintly. */
-  finished?: number;
   style: Style;
   /** Upper ends of the lines in a heat map. */
   buckets?: number[] | null;
@@ -214,7 +212,7 @@ export function TimePlot(props: Props) {
           x={scale.x(times[place])}
           width={width}
           height={height}
-          time={pointTime(times, place, utc) + (place >= (props.finished ?? times.length) ? ", incomplete" : "")}
+          time={pointTime(times, place, utc)}
           lines={lines}
           place={place}
           show={props.style === "heat" ? (value) => value.toLocaleString("en-US") : show}
@@ -277,20 +275,7 @@ function paint(
   context: CanvasRenderingContext2D,
   width: number,
   scale: Scale,
-  {
-    times,
-    lines,
-    points = [],
-    style,
-    buckets,
-    show,
-    range,
-    utc,
-    cursor,
-    marked,
-    finished = times.length,
-    height = 240,
-  }: Props,
+  { times, lines, points = [], style, buckets, show, range, utc, cursor, marked, height = 240 }: Props,
   dragged: { from: number; to: number; isSelection: boolean } | null,
   near: number,
 ) {
@@ -380,13 +365,6 @@ function paint(
     }
     context.globalAlpha = 1;
     context.lineWidth = 1;
-  }
-  if (finished < times.length) {
-    const left = finished > 0 ? scale.x(times[finished - 1]) + 1 : LEFT;
-    context.globalAlpha = 0.75;
-    context.fillStyle = palette.card;
-    context.fillRect(left, 0, right + 1 - left, bottom + 1);
-    context.globalAlpha = 1;
   }
   points.forEach(({ ms, value }, at) => {
     const [x, y, size] = [scale.x(ms), scale.y(value), at === near ? 5.5 : 3.2];

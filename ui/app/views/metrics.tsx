@@ -14,7 +14,7 @@ import { change, listOf, printList } from "../url.ts";
 
 const FIRST = [
   "{ } | rate() by (resource.service.name)",
-  "{ } | quantile_over_time(duration, .95) by (resource.service.name) with (exact=true)",
+  "{ } | quantile_over_time(duration, .95) by (resource.service.name)",
 ];
 const NEXT = [
   "{ status = error } | rate() by (resource.service.name)",
