@@ -245,6 +245,18 @@ fn links_save_files_and_named_statements_report_their_cost() {
 }
 
 #[test]
+fn time_zones_have_the_rules_of_2026() {
+    let server = Server::start(json!({}));
+    let hour = |zone: &str| {
+        let local = format!("TIMESTAMPTZ '2027-01-09 12:00:00Z' AT TIME ZONE '{zone}'");
+        rows(&server, &format!("SELECT date_part('hour', {local})::int AS h"))[0]["h"].clone()
+    };
+    // British Columbia stays on UTC-7, and Morocco on UTC.
+    let zones = ["America/Vancouver", "Africa/Casablanca", "europe/berlin", "+09:00", "-0330"];
+    assert_eq!(zones.map(hour), [5, 12, 13, 21, 8].map(|hour| json!(hour)));
+}
+
+#[test]
 fn a_tenant_sees_its_own_spans_only() {
     let server = Server::start(json!({}));
     load(&server, TENANT, 4);

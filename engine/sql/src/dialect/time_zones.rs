@@ -2,14 +2,15 @@
 //!
 //! As in PostgreSQL, it converts an instant to a local time without a zone, and a local time to an
 //! instant. No other function then needs to know about zones. DataFusion only relabels the instant.
+//!
+//! The rules come from the database that `jiff` bundles. Arrow's is updated less often.
 
 use std::sync::Arc;
 
 use arrow::{
-    array::{AsArray, TimestampNanosecondArray, timezone::Tz},
+    array::{AsArray, TimestampNanosecondArray},
     datatypes::{DataType, Field, FieldRef, TimeUnit, TimestampNanosecondType},
 };
-use chrono::{DateTime, Offset, TimeDelta, TimeZone};
 use datafusion::{
     common::{Result, plan_datafusion_err, plan_err},
     logical_expr::{
@@ -19,6 +20,11 @@ use datafusion::{
         simplify::{ExprSimplifyResult, SimplifyContext},
     },
     sql::sqlparser::ast::{self, TimezoneInfo},
+};
+use jiff::{
+    Timestamp,
+    fmt::temporal::DateTimeParser,
+    tz::{AmbiguousOffset, Offset, TimeZone},
 };
 
 use crate::columns::UTC;
@@ -102,35 +108,35 @@ impl ScalarUDFImpl for Conversion {
         let from_local = is_local(&times.data_type());
         let zones = zones.cast_to(&DataType::Utf8, None)?.to_array(1)?;
         let zones = zones.as_string::<i32>().iter().map(|name| name.map(zone_named).transpose());
-        let zones: Vec<Option<Tz>> = zones.collect::<Result<_>>()?;
+        let zones: Vec<Option<TimeZone>> = zones.collect::<Result<_>>()?;
         let times = times.cast_to(&timestamp(from_local), None)?.to_array(args.number_rows)?;
         let pairs =
             times.as_primitive::<TimestampNanosecondType>().iter().zip(zones.iter().cycle());
         let converted: TimestampNanosecondArray =
-            pairs.map(|(nanos, zone)| convert(nanos?, (*zone)?, from_local)).collect();
+            pairs.map(|(nanos, zone)| convert(nanos?, zone.as_ref()?, from_local)).collect();
         Ok(ColumnarValue::Array(Arc::new(converted.with_data_type(timestamp(!from_local)))))
     }
 }
 
-fn zone_named(name: &str) -> Result<Tz> {
-    name.parse().or_else(|_| name.to_uppercase().parse()).map_err(|_| {
+fn zone_named(name: &str) -> Result<TimeZone> {
+    DateTimeParser::new().parse_time_zone(name).map_err(|_| {
         plan_datafusion_err!("unknown time zone '{name:.60}': write 'Europe/Berlin' or '+01:00'")
     })
 }
 
 /// A local time that occurs twice is the later instant. One that the clocks skip has the offset from
 /// before the change. Both rules are those of PostgreSQL.
-fn convert(nanos: i64, zone: Tz, from_local: bool) -> Option<i64> {
-    let time = DateTime::from_timestamp_nanos(nanos).naive_utc();
+fn convert(nanos: i64, zone: &TimeZone, from_local: bool) -> Option<i64> {
+    let time = Timestamp::from_nanosecond(nanos.into()).ok()?;
     let seconds = if from_local {
-        let before = || zone.offset_from_utc_datetime(&(time - TimeDelta::days(1)));
-        zone.offset_from_local_datetime(&time)
-            .latest()
-            .unwrap_or_else(before)
-            .fix()
-            .utc_minus_local()
+        let offset = match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(time)).offset() {
+            AmbiguousOffset::Unambiguous { offset } => offset,
+            AmbiguousOffset::Gap { before, .. } => before,
+            AmbiguousOffset::Fold { after, .. } => after,
+        };
+        -offset.seconds()
     } else {
-        zone.offset_from_utc_datetime(&time).fix().local_minus_utc()
+        zone.to_offset(time).seconds()
     };
     nanos.checked_add(i64::from(seconds) * 1_000_000_000)
 }
