@@ -105,9 +105,23 @@ fn a_key_that_writes_spans_cannot_release_a_kept_trace() {
         ("admitted an administrative request", "DELETE", "own:admin"),
         ("rejected a request", "PUT", "own:write"),
     ] {
-        let parts = [message, method, key, TRACE];
+        let parts = [message, method, key, TRACE, &format!("tenant=\"{OWN}\"")];
         assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
     }
+}
+
+#[test]
+fn the_log_names_the_tenant_that_was_flushed() {
+    let server = Server::start(json!({}));
+    let sent = wait(server.client().post(&[JSON, ("X-Scope-OrgID", "billing")], span('1')));
+    assert_eq!(sent.unwrap().status, 200);
+    for path in ["/flush?tenant=billing", "/flush"] {
+        assert_eq!(ask(&server, "POST", path, &[("X-Scope-OrgID", "shop")]).status, 204);
+    }
+    let log = server.log();
+    let admitted = log.lines().filter(|line| line.contains("admitted an administrative request"));
+    let tenants: Vec<_> = admitted.filter_map(|line| line.split("tenant=").nth(1)).collect();
+    assert_eq!(tenants, [r#""billing""#, r#""*""#], "{log}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use skein_base::{
     error::{Error, Result},
     time::Window,
 };
-use skein_net::access::{Permission, require};
+use skein_net::access::{Permission, log_flush, require};
 use tonic::Extensions;
 
 use super::{
@@ -163,6 +163,7 @@ impl FlightSql {
                 GET_SESSION_OPTIONS => session::get(&caller.tenant),
                 CLOSE_SESSION => session::close(),
                 FLUSH => {
+                    log_flush(extensions, Some(&caller.tenant));
                     self.backend.flush(caller.tenant.clone()).await?;
                     return Ok(futures::stream::empty().boxed());
                 }

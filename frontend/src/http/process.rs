@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use axum::{
     extract::State,
-    http::StatusCode,
+    http::{Extensions, StatusCode},
     response::{IntoResponse, Response},
 };
 use skein_base::{error::Error, tenant::TenantId};
+use skein_net::access::log_flush;
 
 use super::{HttpError, params::Params};
 use crate::Frontend;
@@ -21,6 +22,7 @@ pub(super) async fn ready(State(frontend): State<Arc<Frontend>>) -> Response {
 
 pub(super) async fn flush(
     State(frontend): State<Arc<Frontend>>,
+    extensions: Extensions,
     params: Params,
 ) -> Result<StatusCode, HttpError> {
     let tenant = params.get("tenant").map(TenantId::parse).transpose()?;
@@ -33,6 +35,7 @@ pub(super) async fn flush(
             );
         }
     };
+    log_flush(&extensions, tenant.as_ref());
     frontend.operations.flush(tenant.clone()).await?;
     if indexes {
         frontend.operations.run_indexing(tenant).await?;

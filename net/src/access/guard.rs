@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::{
     Access, Need, NeedOf,
-    audit::log_change,
+    audit::{log_change, named_tenants},
     credentials::{Credentials, named_database},
     gateways::Sender,
     grant::{Grant, Permission, Scope},
@@ -74,6 +74,8 @@ struct Admitted {
     sender: Sender,
     method: Method,
     uri: Uri,
+    /// The tenants that the request names, for the log.
+    tenants: Option<String>,
 }
 
 /// The secret of a running request, and the grant with which the request was admitted.
@@ -84,7 +86,7 @@ struct KeyPass {
 
 impl Pass for KeyPass {
     fn check(&self) -> std::result::Result<(), Status> {
-        let Admitted { access, key, sender, method, uri } = &self.admitted;
+        let Admitted { access, key, sender, method, uri, tenants } = &self.admitted;
         let (code, refusal) = match access.grant(&self.secret) {
             Ok(now) if now.covers(key) => return Ok(()),
             // Only the handler knows which permissions and tenants a stream uses. The key may still
@@ -100,7 +102,7 @@ impl Pass for KeyPass {
                 (Code::Unauthenticated, Refusal::of(key, Refusal::UNKNOWN, reason.to_string()))
             }
         };
-        access.log(&refusal, sender, method.as_str(), uri.path(), None);
+        access.log(&refusal, sender, method.as_str(), uri.path(), tenants.as_deref());
         Err(Status::new(code, refusal.error.message()))
     }
 }
@@ -114,6 +116,7 @@ pub(super) fn admitted(extensions: &mut Extensions, access: Arc<Access>, key: Ar
         sender,
         method: Method::POST,
         uri: Uri::from_static("/"),
+        tenants: None,
     });
 }
 
@@ -121,11 +124,11 @@ pub(super) fn admitted(extensions: &mut Extensions, access: Arc<Access>, key: Ar
 /// request shows which permission is needed. `extensions` are those of the request. If its port has no
 /// guard, everything is allowed. Errors: `Denied`.
 pub fn require(extensions: &Extensions, permission: Permission) -> Result<()> {
-    let Some(Admitted { access, key, sender, method, uri }) = extensions.get() else {
+    let Some(Admitted { access, key, sender, method, uri, tenants }) = extensions.get() else {
         return Ok(());
     };
     has(key, permission).map_err(|refusal| {
-        access.log(&refusal, sender, method.as_str(), uri.path(), None);
+        access.log(&refusal, sender, method.as_str(), uri.path(), tenants.as_deref());
         refusal.error
     })
 }
@@ -134,7 +137,7 @@ pub fn require(extensions: &Extensions, permission: Permission) -> Result<()> {
 /// request names the tenant. `extensions` are those of the request. If its port has no guard,
 /// everything is allowed. Errors: `Denied`.
 pub fn require_tenant(extensions: &Extensions, tenant: &TenantId) -> Result<()> {
-    let Some(Admitted { access, key, sender, method, uri }) = extensions.get() else {
+    let Some(Admitted { access, key, sender, method, uri, .. }) = extensions.get() else {
         return Ok(());
     };
     is_for(key, tenant).map_err(|refusal| {
@@ -335,15 +338,18 @@ impl Gate for Guard {
             return Ok(None);
         }
         let sender = Sender::new(client.address, &request.headers, &self.access.gateways);
+        let multitenancy_enabled = self.access.multitenancy_enabled;
         match self.access.check(need, request) {
             Ok(key) => {
-                log_change(need, request, &sender, Some(key.name()));
+                log_change(need, request, &sender, Some(key.name()), multitenancy_enabled);
+                request.extensions.insert(sender);
                 let admitted = Admitted {
                     access: self.access.clone(),
                     key,
                     sender,
                     method: request.method.clone(),
                     uri: request.uri.clone(),
+                    tenants: named_tenants(request, multitenancy_enabled).map(str::to_owned),
                 };
                 request.extensions.insert(admitted.clone());
                 let secret = Credentials::of(&request.headers).map(|found| found.secret);

@@ -16,6 +16,7 @@ use crate::serve::{Client, Gate, Pass};
 pub struct KeylessGate {
     need: NeedOf,
     allows_erasure: bool,
+    multitenancy_enabled: bool,
 }
 
 /// A request extension: this request must not erase data.
@@ -34,8 +35,8 @@ impl ErasureForbidden {
 
 impl KeylessGate {
     /// Makes the gate. `allows_erasure` is the setting `access.allow_deletions_without_key`.
-    pub fn new(need: NeedOf, allows_erasure: bool) -> Self {
-        Self { need, allows_erasure }
+    pub fn new(need: NeedOf, allows_erasure: bool, multitenancy_enabled: bool) -> Self {
+        Self { need, allows_erasure, multitenancy_enabled }
     }
 
     fn check(&self, need: Need, request: &Parts) -> Result<(), Error> {
@@ -67,7 +68,9 @@ impl Gate for KeylessGate {
     ) -> Result<Option<Arc<dyn Pass>>, Box<Response<Body>>> {
         let need = (self.need)(request);
         self.check(need, request).map_err(|error| refuse(request, client, &error))?;
-        log_change(need, request, &Sender::new(client.address, &request.headers, &[]), None);
+        let sender = Sender::new(client.address, &request.headers, &[]);
+        log_change(need, request, &sender, None, self.multitenancy_enabled);
+        request.extensions.insert(sender);
         if !self.allows_erasure {
             request.extensions.insert(ErasureForbidden);
         }

@@ -29,10 +29,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skein_base::{
     error::{Error, Result},
+    tenant::TenantId,
     text, yaml,
 };
 
-use super::grant::{Grant, Permission, Scope};
+use super::grant::{ALL_TENANTS, Grant, Permission, Scope};
 use crate::tls::{Stamp, stamp};
 
 /// The start of every key, by which people and scanners recognise one.
@@ -143,6 +144,8 @@ impl KeyFile {
             match read(&self.path, &self.admitted) {
                 Ok(new) => {
                     tracing::info!(file = %self.path.display(), keys = new.len(), "reloaded API keys");
+                    log_missing(keys, &new, "revoked an API key");
+                    log_missing(&new, keys, "granted an API key");
                     *keys = Arc::new(new);
                 }
                 Err(error) => {
@@ -151,6 +154,22 @@ impl KeyFile {
             }
         }
         keys.clone()
+    }
+}
+
+/// Logs each of `keys` that `others` does not have with the same permissions and tenants.
+fn log_missing(keys: &Keys, others: &Keys, message: &str) {
+    for (hash, grant) in keys {
+        if others.get(hash).is_some_and(|other| other.covers(grant) && grant.covers(other)) {
+            continue;
+        }
+        let held = Permission::ALL.into_iter().filter(|&permission| grant.has(permission));
+        let permissions = held.map(Permission::name).collect::<Vec<_>>().join(",");
+        let tenants = match grant.scope() {
+            Scope::All => ALL_TENANTS.to_owned(),
+            Scope::Some(ids) => ids.iter().map(TenantId::as_str).collect::<Vec<_>>().join(","),
+        };
+        tracing::info!(key = grant.name(), permissions, tenants, "{message}");
     }
 }
 

@@ -71,6 +71,7 @@ use skein_base::{
 };
 
 pub use self::{
+    audit::log_flush,
     credentials::{flight_token, named_database, named_tenant},
     grant::Permission,
     guard::{Guard, is_permitted, key_name, require, require_erasure, require_tenant},

@@ -283,7 +283,12 @@ pub fn gate(
         Some(access) if port == ApiPort::Main => Arc::new(access.guard(need).with_login()),
         Some(access) => Arc::new(access.guard(need)),
         None => {
-            Arc::new(KeylessGate::new(Arc::new(need), settings.access.allow_deletions_without_key))
+            let allows_erasure = settings.access.allow_deletions_without_key;
+            Arc::new(KeylessGate::new(
+                Arc::new(need),
+                allows_erasure,
+                settings.multitenancy_enabled,
+            ))
         }
     };
     Arc::new(SiteGate {
