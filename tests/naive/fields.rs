@@ -123,7 +123,7 @@ pub fn all_values(expr: &FieldExpr, place: &Place<'_>) -> Vec<Value> {
 }
 
 /// Returns the single value of an expression. If an operator cannot take its operands, the result
-/// is missing, and a comparison is false.
+/// is missing. `&&` and `||` treat a missing value as SQL treats `NULL`.
 pub fn evaluate(expr: &FieldExpr, place: &Place<'_>) -> Value {
     match expr {
         FieldExpr::Literal(literal) => of_literal(literal),
@@ -157,22 +157,59 @@ pub fn evaluate(expr: &FieldExpr, place: &Place<'_>) -> Value {
             let right = all_values(rhs, place);
             let related =
                 |left: &Value| right.iter().any(|right| compare_of(*op, lhs, left, rhs, right));
-            Value::Bool(all_values(lhs, place).iter().any(related))
+            let left = all_values(lhs, place);
+            let fits =
+                |left: &Value| right.iter().any(|right| have_fitting_types(*op, left, right));
+            known_if(left.iter().any(fits), left.iter().any(related))
         }
-        FieldExpr::Match { negated, lhs, pattern } => Value::Bool(
-            all_values(lhs, place)
-                .iter()
-                .any(|value| matches_pattern(lhs, *negated, value, pattern)),
-        ),
+        FieldExpr::Match { negated, lhs, pattern } => {
+            let values = all_values(lhs, place);
+            let text = Value::Text(String::new());
+            known_if(
+                values.iter().any(|value| have_fitting_types(CompareOp::Eq, value, &text)),
+                values.iter().any(|value| matches_pattern(lhs, *negated, value, pattern)),
+            )
+        }
         FieldExpr::Arith { op, lhs, rhs } => {
             arithmetic(*op, &evaluate(lhs, place), &evaluate(rhs, place))
         }
-        FieldExpr::And(lhs, rhs) => {
-            Value::Bool(is_satisfied(lhs, place) && is_satisfied(rhs, place))
+        FieldExpr::And(lhs, rhs) => match (truth(lhs, place), truth(rhs, place)) {
+            (Some(false), _) | (_, Some(false)) => Value::Bool(false),
+            (Some(true), Some(true)) => Value::Bool(true),
+            _ => Value::Nil,
+        },
+        FieldExpr::Or(lhs, rhs) => match (truth(lhs, place), truth(rhs, place)) {
+            (Some(true), _) | (_, Some(true)) => Value::Bool(true),
+            (Some(false), Some(false)) => Value::Bool(false),
+            _ => Value::Nil,
+        },
+    }
+}
+
+/// Returns None if the expression has no boolean value. Among several, true wins.
+fn truth(expr: &FieldExpr, place: &Place<'_>) -> Option<bool> {
+    let booleans = all_values(expr, place).into_iter().filter_map(|value| match value {
+        Value::Bool(value) => Some(value),
+        _ => None,
+    });
+    booleans.max()
+}
+
+fn known_if(is_known: bool, value: bool) -> Value {
+    if is_known { Value::Bool(value) } else { Value::Nil }
+}
+
+/// Returns true if `op` is defined for values of these types. An empty array fits every scalar.
+fn have_fitting_types(op: CompareOp, lhs: &Value, rhs: &Value) -> bool {
+    let is_equality = matches!(op, CompareOp::Eq | CompareOp::Ne);
+    match (lhs, rhs) {
+        (Value::Nil, _) | (_, Value::Nil) | (Value::Array(_), Value::Array(_)) => false,
+        (Value::Array(elements), scalar) | (scalar, Value::Array(elements)) => {
+            elements.first().is_none_or(|first| have_fitting_types(op, first, scalar))
         }
-        FieldExpr::Or(lhs, rhs) => {
-            Value::Bool(is_satisfied(lhs, place) || is_satisfied(rhs, place))
-        }
+        (Value::Text(_), Value::Text(_)) => true,
+        _ if number(lhs).is_some() => number(rhs).is_some(),
+        _ => is_equality && std::mem::discriminant(lhs) == std::mem::discriminant(rhs),
     }
 }
 

@@ -12,6 +12,14 @@ use super::traces::{
     DOUBLES, DURATIONS, Dataset, INTS, KEYS, NAMES, SERVICES, TEXTS, once_in, one,
 };
 
+fn is_never_nil(expr: &E) -> bool {
+    match expr {
+        E::Field(FieldRef::Intrinsic(_)) => true,
+        E::Field(FieldRef::Attribute { scope: Scope::Resource, name }) => name == "service.name",
+        _ => false,
+    }
+}
+
 const PATTERNS: [&str; 12] = [
     "a.*",
     ".*",
@@ -200,7 +208,11 @@ impl Queries<'_> {
         match self.random.random_range(0..20) {
             0..=6 => E::And(Box::new(self.condition(below)), Box::new(self.condition(below))),
             7..=12 => E::Or(Box::new(self.condition(below)), Box::new(self.condition(below))),
-            13..=14 => E::Not(Box::new(self.condition(below))),
+            13..=14 => match self.condition(below) {
+                // Like `name = nil`, `!(name != nil)` is refused.
+                E::Exists(inner) if is_never_nil(&inner) => E::Exists(inner),
+                inner => E::Not(Box::new(inner)),
+            },
             15 => self.compare_numbers(below),
             16 => self.event_conditions(),
             17 => {

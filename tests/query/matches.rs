@@ -244,7 +244,8 @@ fn a_span_without_an_end_has_no_duration() {
         // A span without a duration is neither longer nor shorter than any value.
         asked.finds("{ duration < 10s }", &[1, 2]);
         asked.finds("{ duration > 2s }", &[2]);
-        asked.finds("{ !(duration < 10s) }", &[3, 4]);
+        asked.finds("{ !(duration < 10s) }", &[]);
+        asked.finds("{ !(duration < 2s) }", &[2]);
         asked.finds("{ } | avg(duration) = 2s", &[1, 2, 3, 4]);
         for (id, span) in asked.spans("{ }") {
             let shown = [Value::Null, json!("0")].contains(&span["durationNanos"]);

@@ -272,7 +272,10 @@ fn truth(expr: &FieldExpr, env: &dyn Env, active: &BooleanBuffer) -> Result<Bool
                 Ok(&left | &truth(rhs, env, &open)?)
             };
         }
-        FieldExpr::Not(inner) => return not(inner, env, active),
+        FieldExpr::Not(inner) => match &**inner {
+            FieldExpr::Field(field) => env.vector(field)?.is_false(),
+            _ => return falsity(inner, env, active),
+        },
         FieldExpr::Exists(inner) => match &**inner {
             FieldExpr::Field(field) => env.vector(field)?.exists(),
             _ => by_row(expr, env, active)?,
@@ -301,16 +304,41 @@ fn truth(expr: &FieldExpr, env: &dyn Env, active: &BooleanBuffer) -> Result<Bool
     Ok(&bits & active)
 }
 
-/// Negates an expression. If it always has a boolean value, the bits are inverted. Otherwise it is
-/// evaluated row by row, because `!` of a missing value stays missing and is not true.
-fn not(inner: &FieldExpr, env: &dyn Env, active: &BooleanBuffer) -> Result<BooleanBuffer> {
-    match inner {
-        FieldExpr::Field(field) => Ok(&env.vector(field)?.is_false() & active),
-        FieldExpr::Not(_) | FieldExpr::Negate(_) | FieldExpr::Arith { .. } => {
-            by_row(&FieldExpr::Not(Box::new(inner.clone())), env, active)
+/// Returns the rows of `env` among `active` for which `expr` is false. This is not the inverse of
+/// [`truth`]: a test of a missing value, or of one with another type, is neither true nor false.
+fn falsity(expr: &FieldExpr, env: &dyn Env, active: &BooleanBuffer) -> Result<BooleanBuffer> {
+    let negated_by_row = || by_row(&FieldExpr::Not(Box::new(expr.clone())), env, active);
+    // The rows for which it is decided whether `expr` holds.
+    let decidable = match expr {
+        FieldExpr::And(lhs, rhs) => {
+            let left = falsity(lhs, env, active)?;
+            let open = active & &!&left;
+            return Ok(&left | &falsity(rhs, env, &open)?);
         }
-        _ => Ok(active & &!&truth(inner, env, active)?),
-    }
+        FieldExpr::Or(lhs, rhs) => return falsity(rhs, env, &falsity(lhs, env, active)?),
+        FieldExpr::Field(field) => env.vector(field)?.is_false(),
+        FieldExpr::Exists(_) | FieldExpr::Missing(_) => active.clone(),
+        FieldExpr::Match { negated, lhs, pattern } => match &**lhs {
+            FieldExpr::Field(field) => {
+                env.vector(field)?.matches(env.matcher(lhs, pattern)?.as_ref(), !*negated)
+            }
+            _ => return negated_by_row(),
+        },
+        FieldExpr::Compare { lhs, rhs, .. } => match (&**lhs, &**rhs) {
+            (FieldExpr::Field(field), FieldExpr::Literal(value))
+            | (FieldExpr::Literal(value), FieldExpr::Field(field)) => {
+                let value = Value::from(value);
+                let equal = compare_field(env, field, CompareOp::Eq, &value)?;
+                &equal | &compare_field(env, field, CompareOp::Ne, &value)?
+            }
+            _ => return negated_by_row(),
+        },
+        FieldExpr::Literal(_)
+        | FieldExpr::Not(_)
+        | FieldExpr::Negate(_)
+        | FieldExpr::Arith { .. } => return negated_by_row(),
+    };
+    Ok(&(active & &decidable) & &!&truth(expr, env, active)?)
 }
 
 fn by_row(expr: &FieldExpr, env: &dyn Env, active: &BooleanBuffer) -> Result<BooleanBuffer> {

@@ -6,20 +6,17 @@ use skein_traceql::{CompareOp, FieldExpr, Intrinsic};
 
 use super::{
     mask::Env,
-    value::{arith, compare, is_true, negate, not},
+    value::{are_comparable, arith, compare, negate, not, truth_of},
 };
 
 /// Returns the value of `expr` in `row`. An operator on a missing value or one of the wrong type
-/// returns `Nil`, and a comparison returns false, so that no span can make a query fail. Errors:
-/// those of [`Env::vector`].
+/// returns `Nil`, so that no span can make a query fail. Errors: those of [`Env::vector`].
 pub fn evaluate(expr: &FieldExpr, env: &dyn Env, row: usize) -> Result<Value> {
-    let holds =
-        |expr: &FieldExpr| Ok::<_, skein_base::error::Error>(is_true(&evaluate(expr, env, row)?));
     Ok(match expr {
         FieldExpr::Literal(value) => value.into(),
         FieldExpr::Field(field) => env.vector(field)?.get(row),
-        FieldExpr::And(lhs, rhs) => Value::Bool(holds(lhs)? && holds(rhs)?),
-        FieldExpr::Or(lhs, rhs) => Value::Bool(holds(lhs)? || holds(rhs)?),
+        FieldExpr::And(lhs, rhs) => connect(false, [&**lhs, &**rhs], env, row)?,
+        FieldExpr::Or(lhs, rhs) => connect(true, [&**lhs, &**rhs], env, row)?,
         FieldExpr::Not(inner) => not(&evaluate(inner, env, row)?),
         FieldExpr::Negate(inner) => negate(&evaluate(inner, env, row)?),
         FieldExpr::Exists(inner) => Value::Bool(evaluate(inner, env, row)? != Value::Nil),
@@ -27,23 +24,43 @@ pub fn evaluate(expr: &FieldExpr, env: &dyn Env, row: usize) -> Result<Value> {
             Value::Bool(env.is_bound(inner, row) && evaluate(inner, env, row)? == Value::Nil)
         }
         FieldExpr::Compare { op, lhs, rhs } => {
-            let (left, right) = (evaluate(lhs, env, row)?, evaluate(rhs, env, row)?);
-            match op {
-                CompareOp::Eq | CompareOp::Ne => Value::Bool(compare(
-                    *op,
-                    &as_id(rhs.id_field(), left),
-                    &as_id(lhs.id_field(), right),
-                )),
-                _ => Value::Bool(compare(*op, &left, &right)),
+            let mut left = evaluate(lhs, env, row)?;
+            let mut right = evaluate(rhs, env, row)?;
+            if matches!(op, CompareOp::Eq | CompareOp::Ne) {
+                left = as_id(rhs.id_field(), left);
+                right = as_id(lhs.id_field(), right);
             }
+            outcome(compare(*op, &left, &right), || are_comparable(*op, &left, &right))
         }
         FieldExpr::Match { negated, lhs, pattern } => {
-            Value::Bool(env.matcher(lhs, pattern)?.matches(&evaluate(lhs, env, row)?, *negated))
+            let matcher = env.matcher(lhs, pattern)?;
+            let value = evaluate(lhs, env, row)?;
+            // A text satisfies either `=~` or `!~`, and other values neither.
+            outcome(matcher.matches(&value, *negated), || matcher.matches(&value, !*negated))
         }
         FieldExpr::Arith { op, lhs, rhs } => {
             arith(*op, &evaluate(lhs, env, row)?, &evaluate(rhs, env, row)?)
         }
     })
+}
+
+/// Returns the value of a test: `Nil` if it does not hold because its operands do not suit it.
+fn outcome(holds: bool, is_decidable: impl FnOnce() -> bool) -> Value {
+    if holds || is_decidable() { Value::Bool(holds) } else { Value::Nil }
+}
+
+/// Evaluates `&&` or `||` in three-valued logic. `decisive` is the operand that decides alone: false for
+/// `&&`, and true for `||`.
+fn connect(decisive: bool, operands: [&FieldExpr; 2], env: &dyn Env, row: usize) -> Result<Value> {
+    let mut result = Value::Bool(!decisive);
+    for operand in operands {
+        match truth_of(&evaluate(operand, env, row)?) {
+            Some(truth) if truth == decisive => return Ok(Value::Bool(decisive)),
+            Some(_) => {}
+            None => result = Value::Nil,
+        }
+    }
+    Ok(result)
 }
 
 /// If `value` is compared with the id field `other` and is an id, returns it in the spelling of

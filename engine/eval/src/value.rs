@@ -38,6 +38,33 @@ pub fn compare(op: CompareOp, lhs: &Value, rhs: &Value) -> bool {
     }
 }
 
+/// Returns whether `op` can compare two values. If it cannot, the comparison is unknown, as with SQL's
+/// `NULL`: neither it nor its negation holds.
+pub fn are_comparable(op: CompareOp, lhs: &Value, rhs: &Value) -> bool {
+    match (lhs, rhs) {
+        (Value::Nil, _) | (_, Value::Nil) => false,
+        (Value::Array(values), other) | (other, Value::Array(values))
+            if values.are_of_repeated_key() =>
+        {
+            values.iter().any(|value| are_comparable(op, value, other))
+        }
+        (Value::Array(_), Value::Array(_)) => false,
+        (Value::Array(values), scalar) | (scalar, Value::Array(values)) => {
+            values.iter().all(|value| are_comparable(op, value, scalar))
+        }
+        (Value::String(_), Value::String(_)) => true,
+        (Value::Bool(_), Value::Bool(_))
+        | (Value::Status(_), Value::Status(_))
+        | (Value::Kind(_), Value::Kind(_)) => matches!(op, CompareOp::Eq | CompareOp::Ne),
+        (a, b) => a.as_f64().is_some() && b.as_f64().is_some(),
+    }
+}
+
+/// Returns a value as an operand of `&&` and `||`. None means unknown.
+pub fn truth_of(value: &Value) -> Option<bool> {
+    if is_true(value) { Some(true) } else { is_true(&not(value)).then_some(false) }
+}
+
 /// Returns whether a value is the boolean true. For a key that was sent more than once, one such
 /// value is enough.
 pub fn is_true(value: &Value) -> bool {

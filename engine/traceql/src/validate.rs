@@ -168,29 +168,30 @@ fn type_of(expr: &FieldExpr) -> Result<Type> {
                 FieldRef::Attribute { .. } => Type::Attribute,
             })
         }
-        FieldExpr::Not(inner) => match type_of(inner)? {
-            Type::Bool | Type::Attribute => Ok(Type::Bool),
-            _ => illegal(),
-        },
+        FieldExpr::Not(_) => {
+            let mut operand = expr;
+            let mut is_negated = false;
+            while let FieldExpr::Not(inner) = operand {
+                operand = inner;
+                is_negated = !is_negated;
+            }
+            // `!(x != nil)` is valid exactly if `x = nil` is, and the other way round.
+            let found = match operand {
+                FieldExpr::Exists(inner) if is_negated => type_of_nil_test(inner)?,
+                FieldExpr::Missing(inner) if is_negated => type_of(inner).map(|_| Type::Bool)?,
+                _ => type_of(operand)?,
+            };
+            match found {
+                Type::Bool | Type::Attribute => Ok(Type::Bool),
+                _ => illegal(),
+            }
+        }
         FieldExpr::Negate(inner) => match type_of(inner)? {
             found if found.is_numeric() || found == Type::Attribute => Ok(found),
             _ => illegal(),
         },
         FieldExpr::Exists(inner) => type_of(inner).map(|_| Type::Bool),
-        FieldExpr::Missing(inner) => {
-            type_of(inner)?;
-            match &**inner {
-                FieldExpr::Field(FieldRef::Intrinsic(intrinsic)) => Err(Error::invalid(format!(
-                    "{intrinsic}=nil is not valid because intrinsics cannot be nil"
-                ))),
-                FieldExpr::Field(
-                    field @ FieldRef::Attribute { scope: AttributeScope::Resource, name },
-                ) if name == "service.name" => Err(Error::invalid(format!(
-                    "{field}=nil is not valid because {field} cannot be nil"
-                ))),
-                _ => Ok(Type::Bool),
-            }
-        }
+        FieldExpr::Missing(inner) => type_of_nil_test(inner),
         FieldExpr::Compare { op, lhs, rhs } => {
             let ordering = !matches!(op, CompareOp::Eq | CompareOp::Ne);
             operand_types(expr, lhs, rhs, |operand| {
@@ -218,6 +219,22 @@ fn type_of(expr: &FieldExpr) -> Result<Type> {
             }
             compile_pattern(pattern).map(|_| Type::Bool)
         }
+    }
+}
+
+/// Returns the type of `inner = nil`. Errors: `Invalid` for a field that every span has.
+fn type_of_nil_test(inner: &FieldExpr) -> Result<Type> {
+    type_of(inner)?;
+    match inner {
+        FieldExpr::Field(FieldRef::Intrinsic(intrinsic)) => Err(Error::invalid(format!(
+            "{intrinsic}=nil is not valid because intrinsics cannot be nil"
+        ))),
+        FieldExpr::Field(field @ FieldRef::Attribute { scope: AttributeScope::Resource, name })
+            if name == "service.name" =>
+        {
+            Err(Error::invalid(format!("{field}=nil is not valid because {field} cannot be nil")))
+        }
+        _ => Ok(Type::Bool),
     }
 }
 

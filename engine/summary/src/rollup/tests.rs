@@ -42,7 +42,7 @@ const QUERIES: [&str; 8] = [
     "{ resource.service.name = `b` } | { !(status = error) } | sum_over_time(duration) by (name)",
     "{ name =~ `x.*` || kind = server } | avg_over_time(duration) by (status)",
     "{ 0 <= nestedSetParent } | histogram_over_time(duration)",
-    "{ !(resource.service.name != nil) } | histogram_over_time(duration) by (kind)",
+    "{ !(resource.service.name = nil) } | histogram_over_time(duration) by (kind)",
     "{ resource.service.name > 3 || name = resource.service.name } | rate()",
 ];
 
