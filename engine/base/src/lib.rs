@@ -15,6 +15,7 @@
 //! | [`secret_url`] | URLs that never print their credentials |
 //! | [`stop`] | ends work whose client has left |
 //! | [`store_reads`] | attributes object store reads to queries |
+//! | [`substring`] | finds a text regardless of case |
 //! | [`text`] | reads text files in the encodings in which people save them |
 //! | [`yaml`] | parses YAML within limits on its size and depth |
 
@@ -30,6 +31,7 @@ pub mod pattern;
 pub mod secret_url;
 pub mod stop;
 pub mod store_reads;
+pub mod substring;
 pub mod tenant;
 pub mod text;
 pub mod time;

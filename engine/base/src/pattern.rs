@@ -66,7 +66,7 @@ pub fn compile_and_measure(pattern: &str, written_bytes: usize) -> Result<(Regex
     }
 }
 
-/// Compiles a stored pattern for bytes. It allows every size that the other functions allow. The
+/// Compiles a stored or generated pattern for bytes. It allows every size that the other functions allow. The
 /// caller runs [`check_length`] and [`check_classes`] before it stores a pattern. They are not
 /// repeated here, because a pattern that an earlier version has accepted must keep working. Errors:
 /// `Invalid`.

@@ -60,6 +60,22 @@ impl Literals {
     }
 }
 
+/// Returns the text of a pattern that only asks whether a value contains it in any case.
+pub(crate) fn contained_text(pattern: &str) -> Option<String> {
+    const STARTS: [&str; 4] = ["(?i).*", "(?is).*", "(?si).*", ".*(?i)"];
+    let inner = STARTS.iter().find_map(|start| pattern.strip_prefix(start))?.strip_suffix(".*")?;
+    let mut text = String::new();
+    let mut characters = inner.chars();
+    while let Some(character) = characters.next() {
+        text.push(match character {
+            '\\' => characters.next().filter(char::is_ascii_punctuation)?,
+            special if ".+*?()|[]{}^$".contains(special) => return None,
+            plain => plain,
+        });
+    }
+    Some(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

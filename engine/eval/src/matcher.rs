@@ -5,11 +5,11 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use memchr::memmem::Finder;
 use moka::{policy::EvictionPolicy, sync::Cache};
 use regex::Regex;
-use skein_base::error::Result;
+use skein_base::{error::Result, substring::Substring};
 use skein_spans::value::Value;
 use skein_traceql::{SPAN_ID_DIGITS, alternatives, compile_and_measure};
 
-use super::literals::Literals;
+use super::literals::{Literals, contained_text};
 
 /// The memory for recent patterns.
 static RECENT_BYTES: OnceLock<u64> = OnceLock::new();
@@ -61,6 +61,8 @@ pub enum Matcher {
         /// See [`required_part`](Self::required_part).
         required: String,
     },
+    /// A text anywhere in the value, in any case: `(?i).*text.*`.
+    Contains(Substring),
     /// Any other pattern.
     Regex {
         /// The compiled pattern.
@@ -88,6 +90,9 @@ impl Matcher {
     }
 
     fn new(pattern: &str) -> Result<Self> {
+        if let Some(text) = contained_text(pattern) {
+            return Ok(Self::Contains(Substring::new(&text)?));
+        }
         let (regex, bytes) = compile_and_measure(pattern)?;
         let literals = Literals::of(pattern);
         let required = literals.longest();
@@ -122,7 +127,7 @@ impl Matcher {
             Self::Exact(required)
             | Self::Wildcards { required, .. }
             | Self::Regex { required, .. } => required,
-            Self::Id(..) => "",
+            Self::Contains(_) | Self::Id(..) => "",
         }
     }
 
@@ -131,6 +136,7 @@ impl Matcher {
         match self {
             Self::Regex { bytes, .. } => *bytes,
             Self::Wildcards { between, .. } => size_of_val(&**between),
+            Self::Contains(text) => text.memory_bytes(),
             Self::Id(pattern, _) => pattern.bytes(),
             _ => 0,
         }
@@ -145,6 +151,7 @@ impl Matcher {
                 let inner = text.strip_prefix(&**prefix).and_then(|it| it.strip_suffix(&**suffix));
                 inner.is_some_and(|inner| has_in_order(inner.as_bytes(), between))
             }
+            Self::Contains(part) => part.is_in(text.as_bytes()),
             Self::Regex { regex, .. } => regex.is_match(text),
             Self::Id(pattern, digits) => {
                 let padded = format!("{text:0>digits$}");
@@ -191,7 +198,9 @@ mod tests {
     #[test]
     fn plain_patterns_equal_their_regular_expressions() {
         let texts = ["", "a", "ab", "xab", "abx", "xabx", "a\nb", "\n"];
-        for pattern in ["ab", "ab.*", ".*ab", ".*ab.*", ".*", ".*.*", "", "a.b", "(?i)AB", "a|b"] {
+        let plain = ["ab", "ab.*", ".*ab", ".*ab.*", ".*", ".*.*", "", "a.b", "(?i)AB", "a|b"];
+        let caseless = ["(?i).*AB.*", ".*(?i)B.*", r"(?i).*a\.*", "(?i).*A|X.*", "(?i).*?B.*"];
+        for pattern in plain.into_iter().chain(caseless) {
             let matcher = Matcher::new(pattern).unwrap();
             let regex = compile_pattern(pattern).unwrap();
             for text in texts {
