@@ -8,7 +8,7 @@ use skein_traceql::{
 };
 
 use super::{
-    model::{Attributes, Event, Link, Value as Sent},
+    model::{Attributes, Event, Link, Span, Value as Sent},
     structure::{Trace, service},
 };
 
@@ -287,7 +287,33 @@ pub fn read(field: &FieldRef, place: &Place<'_>) -> Value {
             attribute(*scope, name, place).into_iter().next().unwrap_or(Value::Nil)
         }
         FieldRef::Intrinsic(intrinsic) => of_intrinsic(*intrinsic, place),
+        FieldRef::Text(text) => Value::Bool(contains(place.trace.nodes[place.at].span, text)),
     }
+}
+
+/// Returns true if a string of `span` contains `text` in any case, or an integer equals it. Escapes
+/// of JSON are not modelled.
+fn contains(span: &Span, text: &str) -> bool {
+    fn is_in(value: &Sent, text: &str) -> bool {
+        match value {
+            Sent::Text(own) => own.to_lowercase().contains(&text.to_lowercase()),
+            Sent::Int(own) => own.to_string() == text,
+            Sent::Array(values) => values.iter().any(|value| is_in(value, text)),
+            Sent::Map(pairs) => pairs.iter().any(|(_, value)| is_in(value, text)),
+            _ => false,
+        }
+    }
+    let mut names = vec![&span.name];
+    names.extend(span.status.iter().map(|(_, message)| message));
+    names.extend(span.events.iter().map(|event| &event.name));
+    names.extend(span.scope.iter().flat_map(|scope| [&scope.name, &scope.version]));
+    let mut attributes = vec![&span.attributes];
+    attributes.extend(&span.resource);
+    attributes.extend(span.scope.iter().map(|scope| &scope.attributes));
+    attributes.extend(span.events.iter().map(|event| &event.attributes));
+    attributes.extend(span.links.iter().map(|link| &link.attributes));
+    names.into_iter().any(|name| is_in(&Sent::Text(name.clone()), text))
+        || attributes.into_iter().flatten().any(|(_, value)| is_in(value, text))
 }
 
 /// Returns all visible values of a key. Without a scope, these are the values on the span, or those

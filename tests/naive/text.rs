@@ -214,6 +214,7 @@ impl Writer {
     pub fn field(&mut self, field: &FieldRef) {
         match field {
             FieldRef::Intrinsic(intrinsic) => self.intrinsic(*intrinsic),
+            FieldRef::Text(_) => self.write(&field.to_string()),
             FieldRef::Attribute { scope, name } => {
                 self.write(scope.prefix());
                 let plain = is_plain(*scope, name);

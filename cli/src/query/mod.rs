@@ -33,7 +33,7 @@ use skein_base::{
     text::printable,
 };
 use skein_engine::sql::formulas::Formulas;
-use skein_traceql::{MetricsExpr, MetricsFunction, Query, QueryBody, TRACE_ID_DIGITS};
+use skein_traceql::{FieldRef, MetricsExpr, MetricsFunction, Query, QueryBody, TRACE_ID_DIGITS};
 
 use self::ranking::Ranking;
 use super::{
@@ -54,6 +54,10 @@ pub struct Arguments {
     /// status = error })'. Without --start, a search goes back as far as the server allows, and
     /// other queries cover the last hour.
     query: String,
+    /// Search for QUERY as a text in all strings of a span, ignoring case. Short for '{
+    /// contains("QUERY") }'.
+    #[arg(long)]
+    text: bool,
     #[command(flatten)]
     server: ServerArguments,
     #[command(flatten)]
@@ -409,7 +413,10 @@ fn parsed(answer: &Bytes) -> Result<Value> {
 }
 
 /// Runs the query and shows the answer.
-pub async fn run(arguments: Arguments) -> Result<ExitCode> {
+pub async fn run(mut arguments: Arguments) -> Result<ExitCode> {
+    if arguments.text {
+        arguments.query = format!("{{ {} }}", FieldRef::Text(arguments.query));
+    }
     let now = SystemClock.now_unix_nano();
     let (start, mut end) = arguments.window.times_at(now)?;
     let is_metric = skein_traceql::parse(&arguments.query)

@@ -67,6 +67,18 @@ fn selected(query: &Query) -> Vec<String> {
     names
 }
 
+/// If `query` searches for a text, returns the keys of all other fields that it names. Every further
+/// attribute of a match is a field in which the text was found.
+fn keys_beside_text(query: &Query) -> Option<Vec<String>> {
+    let mut has_text = false;
+    let mut keys = Vec::new();
+    query.visit_fields(&mut |field| match field {
+        FieldRef::Text(_) => has_text = true,
+        other => keys.push(other.attribute_key().to_owned()),
+    });
+    has_text.then_some(keys)
+}
+
 /// One matching span.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Match {
@@ -91,6 +103,12 @@ impl Match {
     fn attribute(&self, key: &str) -> String {
         let found = self.attributes.iter().find(|(name, _)| name == key);
         found.map(|(_, value)| shown(value)).unwrap_or_default()
+    }
+
+    /// Returns the first attribute whose key is not among `others`, as `field: excerpt`.
+    fn found_in(&self, others: &[String]) -> String {
+        let found = self.attributes.iter().find(|(name, _)| !others.contains(name));
+        found.map(|(name, value)| format!("{name}: {}", shown(value))).unwrap_or_default()
     }
 
     fn take(&mut self, key: &str) -> Option<String> {
@@ -182,6 +200,8 @@ pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: 
         ("status", Align::Left),
     ]);
     heading.extend(extra.iter().map(|key| (key.as_str(), Align::Left)));
+    let beside_text = keys_beside_text(query).map(|keys| [keys, extra.clone()].concat());
+    heading.extend(beside_text.is_some().then_some(("found in", Align::Left)));
 
     // The rows of the table, and for each the number of its trace and its span.
     let mut rows = Vec::new();
@@ -206,6 +226,7 @@ pub(super) fn render(answer: &Value, query: &Query, limit: Option<u32>, screen: 
                 if is_flat { span.status_and_reason() } else { span.status().to_owned() },
             ]);
             row.extend(extra.iter().map(|key| span.attribute(key)));
+            row.extend(beside_text.as_ref().map(|others| span.found_in(others)));
             rows.push(row);
             sources.push((at, Some(span)));
         }

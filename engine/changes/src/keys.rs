@@ -86,7 +86,7 @@ pub(crate) fn obscurity(field: &FieldRef) -> u8 {
 fn name(field: &FieldRef) -> &str {
     match field {
         FieldRef::Attribute { name, .. } => name,
-        FieldRef::Intrinsic(_) => "",
+        FieldRef::Intrinsic(_) | FieldRef::Text(_) => "",
     }
 }
 

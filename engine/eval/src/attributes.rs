@@ -7,6 +7,7 @@
 //!   clients such as Grafana expect plain values. `select()` shows the whole list.
 //! - The duration and the id of a span and the fields of its trace are not shown as attributes: the
 //!   response has fields for them.
+//! - For `contains()`, [`Frame::places_of`] finds the fields to show.
 
 use arrow::buffer::BooleanBuffer;
 use skein_base::error::Result;
@@ -114,7 +115,7 @@ impl Shown {
     }
 
     fn entry(&mut self, field: &FieldRef, change: impl FnOnce(&mut ShownField)) {
-        if has_own_place(field) {
+        if has_own_place(field) || matches!(field, FieldRef::Text(_)) {
             return;
         }
         let at = self.fields.iter().position(|shown| shown.field == *field).unwrap_or_else(|| {

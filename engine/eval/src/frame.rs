@@ -11,6 +11,7 @@ mod nested;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod text_search;
 
 use std::{
     cell::RefCell,
@@ -85,6 +86,8 @@ pub struct Frame {
     /// The field that [`Frame::of_rows`] copied from the larger frame, because it may depend on
     /// rows that this frame does not have. None in all other frames.
     taken_over: Option<(FieldRef, Vector)>,
+    /// The results of `contains()` by text, while a term with it is evaluated for some rows.
+    searched: HashMap<String, BooleanBuffer>,
     ruled_out: Option<Pruned>,
     /// Columns that will probably be needed later. See [`Frame::expecting`].
     expected: ColumnNeeds,
@@ -160,6 +163,7 @@ impl Frame {
             is_read: false,
             vectors,
             taken_over: None,
+            searched: HashMap::new(),
             matchers,
             shared_texts: RefCell::default(),
             ruled_out: None,

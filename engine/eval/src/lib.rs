@@ -15,6 +15,7 @@
 //! | [`value`] | comparison and arithmetic of single values |
 //! | [`matcher`] | compiled patterns |
 //! | `literals` | the plain texts in a pattern |
+//! | [`text`] | the search of `contains()` in the values of one column |
 //! | [`vector`] | a field of all rows at once, in the form of its columns |
 //! | [`needs`] | the columns that fields are read from |
 //! | [`frame`] | loading columns, fields as vectors, combinations of spans with events and links |
@@ -35,6 +36,7 @@ pub mod needs;
 pub mod prune;
 pub mod scalar;
 pub mod spansets;
+pub mod text;
 pub mod value;
 pub mod vector;
 

@@ -22,8 +22,9 @@ pub fn keep_patterns_within(bytes: u64) {
     RECENT_BYTES.get_or_init(|| bytes);
 }
 
-/// Drops the recent patterns of this process. The search of a deletion may name a secret.
+/// Drops the recent patterns and texts of this process. The search of a deletion may name a secret.
 pub fn forget_patterns() {
+    crate::text::forget();
     RECENT.invalidate_all();
     RECENT.run_pending_tasks();
 }

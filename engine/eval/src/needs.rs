@@ -5,6 +5,8 @@ use skein_source::SourceRef;
 use skein_spans::schema::{Column, EventColumn, NestedScope, RestScope};
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
 
+use crate::text::Part;
+
 /// More keys of events, or of links, are read from their whole rest: each single key costs an array.
 const SINGLE_KEYS_MAX: usize = 16;
 
@@ -96,6 +98,7 @@ impl ColumnNeeds {
         match field {
             FieldRef::Attribute { scope, name } => self.add_attribute(*scope, name, source),
             FieldRef::Intrinsic(intrinsic) => self.add_intrinsic(*intrinsic, source),
+            FieldRef::Text(text) => self.add_all(&Part::needs(&Part::all_of(source, text))),
         }
     }
 

@@ -155,6 +155,7 @@ pub fn ruled_out_by_index(term: &FieldExpr, source: &SourceRef, group: usize) ->
         FieldRef::Intrinsic(intrinsic) => {
             intrinsic_may_match(*intrinsic, op, literal, source, group)
         }
+        FieldRef::Text(_) => true,
     };
     (!may).then_some(Pruned::Columns)
 }

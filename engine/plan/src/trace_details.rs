@@ -32,6 +32,7 @@ use skein_base::{
 use skein_eval::{
     ColumnNeeds, Frame,
     attributes::{ShownField, shown_fields},
+    text::Place,
 };
 use skein_proto::{otlp::common::v1::KeyValue, tempo};
 use skein_query::progress::{reached, with_reached};
@@ -168,6 +169,8 @@ const GROUPS_FOR_TASKS: usize = 32;
 struct Matches {
     traces: Vec<MatchedTrace>,
     shown: Vec<ShownField>,
+    /// The fields of `contains()`. The places in which their texts were found are shown too.
+    texts: Vec<FieldRef>,
     metrics: Arc<ScanMetrics>,
     held: Reservation,
 }
@@ -184,7 +187,13 @@ async fn details(
     let held = Reservation::new("trace details", pool);
     held.grow(traces.iter().map(MatchedTrace::memory_bytes).sum())?;
     let mut rows: Vec<Option<TraceRow>> = traces.iter().map(|_| None).collect();
-    let mut matches = Matches { traces, shown: shown_fields(pipeline), metrics, held };
+    let mut texts: Vec<FieldRef> = Vec::new();
+    pipeline.visit_fields(&mut |field| {
+        if matches!(field, FieldRef::Text(_)) && !texts.contains(field) {
+            texts.push(field.clone());
+        }
+    });
+    let mut matches = Matches { traces, shown: shown_fields(pipeline), texts, metrics, held };
     describe_merged(&mut matches, sources, pool)
         .await?
         .into_iter()
@@ -242,7 +251,8 @@ async fn describe_merged(
         .filter(|(_, it)| it.source as usize == sources.merged_number());
     let positions: BTreeMap<u128, usize> =
         merged.map(|(at, it)| (u128::from_be_bytes(it.id.0), at)).collect();
-    let fields: Vec<_> = matches.shown.iter().map(|shown| shown.field.clone()).collect();
+    let shown = matches.shown.iter().map(|shown| &shown.field);
+    let fields: Vec<FieldRef> = shown.chain(&matches.texts).cloned().collect();
     let projection = |source: &SourceRef| {
         let mut needs = ColumnNeeds::default();
         fields.iter().for_each(|field| needs.add_field(field, source));
@@ -280,7 +290,7 @@ async fn describe_group(
     mut members: Vec<usize>,
     frame: impl FnOnce(Vec<Range<usize>>) -> Frame,
 ) -> Result<Described> {
-    let Matches { traces, shown, metrics, held } = matches;
+    let Matches { traces, shown, texts, metrics, held } = matches;
     members.sort_by_key(|&at| traces[at].first_row);
     let rows_of =
         |trace: &MatchedTrace| trace.first_row as usize..(trace.first_row + trace.rows) as usize;
@@ -307,10 +317,20 @@ async fn describe_group(
             Some(*next - traces[at].rows)
         })
         .collect();
-    let placed = || members.iter().zip(&bases).map(|(&at, &base)| (&traces[at], base));
-    let rows = placed().flat_map(|(trace, base)| span_rows(trace, base)).collect();
+    let mut rows: Vec<(u32, u64)> = Vec::new();
+    for (&at, &base) in members.iter().zip(&bases) {
+        rows.extend(span_rows(&traces[at], base));
+    }
+    let positions: Vec<u32> = rows.iter().map(|&(row, _)| row).collect();
     let of_spans = held.another();
-    let mut spans = all_spans(&frame, rows, shown, &of_spans)?.into_iter();
+    let mut spans = all_spans(&frame, rows, shown, &of_spans)?;
+    for field in texts {
+        if let FieldRef::Text(text) = field {
+            let places = frame.places_of(text, &positions, metrics).await?;
+            add_places(&mut spans, places, &of_spans)?;
+        }
+    }
+    let mut spans = spans.into_iter();
     let mut described = Vec::with_capacity(members.len());
     for (&at, &base) in members.iter().zip(&bases) {
         let row = describe(&frame, base, &traces[at], &mut spans)?;
@@ -420,6 +440,21 @@ fn all_spans(
         }
     }
     Ok(spans)
+}
+
+/// Shows on each span the fields in which a text was found. Errors: `Exhausted`.
+fn add_places(
+    spans: &mut [tempo::Span],
+    places: Vec<Vec<Place>>,
+    memory: &Reservation,
+) -> Result<()> {
+    for (span, places) in spans.iter_mut().zip(places) {
+        for Place { field, excerpt } in places {
+            memory.grow(key_value_bytes(&field, &excerpt))?;
+            add_attribute(&mut span.attributes, key_value(&field, &excerpt));
+        }
+    }
+    Ok(())
 }
 
 /// Adds an attribute unless it is there already. Two fields of a query may be the same attribute,

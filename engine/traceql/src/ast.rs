@@ -225,7 +225,10 @@ pub enum ArithOp {
     Pow,
 }
 
-/// The name of an attribute or intrinsic.
+/// The word of the condition [`FieldRef::Text`].
+pub const CONTAINS: &str = "contains";
+
+/// The name of an attribute or intrinsic, or a search in all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum FieldRef {
     /// `span.http.url`, `.foo`.
@@ -237,6 +240,9 @@ pub enum FieldRef {
     },
     /// `name`, `span:name`.
     Intrinsic(Intrinsic),
+    /// `contains("text")`: a boolean that tells whether any string of the span contains the text. It
+    /// occurs only in field expressions, and its text is never empty.
+    Text(String),
 }
 
 /// The scope of an attribute.
@@ -471,6 +477,7 @@ impl FieldRef {
         match self {
             Self::Attribute { name, .. } => name,
             Self::Intrinsic(intrinsic) => intrinsic.as_str(),
+            Self::Text(_) => CONTAINS,
         }
     }
 }

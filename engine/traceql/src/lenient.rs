@@ -152,7 +152,7 @@ fn repair(tokens: Vec<Token>, end: usize) -> Vec<Token> {
 
 fn is_unknown_word(token: &TokenKind) -> bool {
     match token {
-        TokenKind::Ident(word) => !matches!(word.as_str(), "minInt" | "maxInt"),
+        TokenKind::Ident(word) => !matches!(word.as_str(), "minInt" | "maxInt" | "contains"),
         TokenKind::Keyword(_) => true,
         _ => false,
     }

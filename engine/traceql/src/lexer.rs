@@ -577,7 +577,7 @@ impl Token {
             TokenKind::Nil => "nil".into(),
             TokenKind::Field(FieldRef::Attribute { scope, .. }) => scope.prefix().into(),
             TokenKind::Field(FieldRef::Intrinsic(intrinsic)) => intrinsic.as_str().into(),
-            TokenKind::Ident(_) => "IDENTIFIER".into(),
+            TokenKind::Ident(_) | TokenKind::Field(FieldRef::Text(_)) => "IDENTIFIER".into(),
             TokenKind::End | TokenKind::Error { .. } => "$end".into(),
         }
     }

@@ -185,6 +185,11 @@ impl Display for FieldRef {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let (scope, name) = match self {
             Self::Intrinsic(intrinsic) => return write!(f, "{intrinsic}"),
+            Self::Text(text) => {
+                write!(f, "{}(", self.attribute_key())?;
+                write_string(f, text)?;
+                return f.write_char(')');
+            }
             Self::Attribute { scope, name } => (scope, name.as_str()),
         };
         f.write_str(scope.prefix())?;

@@ -20,6 +20,9 @@ const GROUPING_MAX: usize = 5;
 /// The most values per attribute that `compare()` may return, as in Tempo.
 const COMPARE_TOP_N_MAX: i64 = 1000;
 
+/// The longest text of `contains()`. It bounds the memory of the compiled text.
+const TEXT_BYTES_MAX: usize = 2048;
+
 /// The type of an expression, as far as it is known before the query runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
@@ -166,6 +169,7 @@ fn type_of(expr: &FieldExpr) -> Result<Type> {
             Ok(match field {
                 FieldRef::Intrinsic(intrinsic) => Type::of_intrinsic(*intrinsic),
                 FieldRef::Attribute { .. } => Type::Attribute,
+                FieldRef::Text(_) => Type::Bool,
             })
         }
         FieldExpr::Not(_) => {
@@ -365,9 +369,16 @@ fn check_metrics_function(function: &MetricsFunction) -> Result<()> {
     }
 }
 
-/// Refuses fields that read another span than the current one.
+/// Refuses fields that read another span than the current one, and texts that cannot be searched.
 fn check_field(field: &FieldRef) -> Result<()> {
     match field {
+        FieldRef::Text(text) if text.is_empty() => {
+            Err(Error::invalid("the text of contains() is empty: { } selects all spans"))
+        }
+        FieldRef::Text(text) if text.len() > TEXT_BYTES_MAX => Err(Error::invalid(format!(
+            "the text of contains() has {} bytes, and the limit is {TEXT_BYTES_MAX}: search for a part of it",
+            text.len()
+        ))),
         FieldRef::Intrinsic(Intrinsic::Parent) => Err(Error::invalid("parent not yet supported")),
         FieldRef::Attribute {
             scope:

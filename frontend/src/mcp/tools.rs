@@ -180,7 +180,10 @@ pub(super) const TOOLS: [ToolSpec; 13] = [
         description: "Finds traces by a TraceQL query and shows the spans that match. For numbers use the metrics tools, which are cheaper. Read \
                       docs-traceql before writing a query.",
         arguments: &[
-            required("query", "A TraceQL search, such as { status = error && duration > 1s }"),
+            required(
+                "query",
+                "A TraceQL search, such as { status = error && duration > 1s }. { contains(\"text\") } searches all strings of a span",
+            ),
             START,
             END,
             integer("limit", "Most traces, usually 20 by default; more may match"),

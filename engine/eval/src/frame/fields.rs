@@ -75,6 +75,11 @@ impl Frame {
         let vector = match field {
             FieldRef::Attribute { scope, name } => self.attribute(*scope, name)?,
             FieldRef::Intrinsic(intrinsic) => self.intrinsic(*intrinsic)?,
+            FieldRef::Text(text) => match self.searched.get(text) {
+                // These bits are right only for some rows, so they are not kept.
+                Some(found) => return Ok(Vector::Typed(Typed::Bool(found.clone().into()))),
+                None => Vector::Typed(Typed::Bool(self.loaded_rows_with(text)?.into())),
+            },
         };
         self.hold(if made_as_array(field) { self.rows * MADE_BYTES } else { vector.made_bytes() })?;
         self.vectors.borrow_mut().insert(field.clone(), vector.clone());

@@ -4,7 +4,10 @@
 //! as those of the dictionary, and the decoder turns the results into bits. For this the values
 //! become a small frame of their own, so the rules of the language are those of [`mask`].
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use arrow::{
     array::{ArrayRef, ListArray, new_null_array},
@@ -102,6 +105,17 @@ impl Tested {
     }
 }
 
+/// Returns the texts of all `contains()` in `expr`.
+fn sought_texts(expr: &FieldExpr) -> BTreeSet<&str> {
+    let mut texts = BTreeSet::new();
+    expr.visit_fields(&mut |field| {
+        if let FieldRef::Text(text) = field {
+            texts.insert(text.as_str());
+        }
+    });
+    texts
+}
+
 impl Frame {
     /// Returns the rows among `rows` for which `expr` is true, as [`mask`] does. Reads the columns
     /// that it needs, but the frame may not have them afterwards. Errors: those of `mask` and of
@@ -113,16 +127,29 @@ impl Frame {
         metrics: &ScanMetrics,
     ) -> Result<BooleanBuffer> {
         let needs = self.needs_of(expr);
-        if let Some(passed) = self.test_stored(expr, &needs, rows, metrics).await? {
+        let texts = sought_texts(expr);
+        if texts.is_empty()
+            && let Some(passed) = self.test_stored(expr, &needs, rows, metrics).await?
+        {
             return Ok(passed);
         }
+        let mut searched = HashMap::new();
+        for text in texts {
+            searched.insert(text.to_owned(), self.rows_with_text(text, rows, metrics).await?);
+        }
         self.load_rows(&needs, rows, metrics).await?;
-        mask(expr, self, rows)
+        self.searched = searched;
+        let passed = mask(expr, self, rows);
+        self.searched.clear();
+        passed
     }
 
     /// Estimates the work of reading the columns of `expr` that the frame lacks. It is 0 for all
     /// expressions if the source cannot tell, or if further columns would cost a request.
     pub(crate) fn cost_of(&self, expr: &FieldExpr) -> u64 {
+        if !sought_texts(expr).is_empty() {
+            return u64::MAX;
+        }
         let Some(block) = self.native(&self.source) else {
             return 0;
         };
@@ -131,11 +158,14 @@ impl Frame {
     }
 
     /// Returns the columns of `expr`, without those that have no value for it in this row group.
+    /// `contains()` reads its columns itself.
     fn needs_of(&self, expr: &FieldExpr) -> ColumnNeeds {
         let (source, mut all) = (&self.source, ColumnNeeds::default());
         expr.visit_fields(&mut |field| {
             let mut own = ColumnNeeds::default();
-            own.add_field(field, source);
+            if !matches!(field, FieldRef::Text(_)) {
+                own.add_field(field, source);
+            }
             if let (FieldRef::Attribute { scope, name }, 2..) = (field, own.columns.len()) {
                 own.columns.retain(|column| match column {
                     Column::Rest | Column::RestOf(_) => {

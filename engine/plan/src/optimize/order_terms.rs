@@ -101,6 +101,7 @@ fn cost_of(expr: &FieldExpr) -> u32 {
             ) => 40,
             FieldRef::Intrinsic(_) => 6,
             FieldRef::Attribute { .. } => 4,
+            FieldRef::Text(_) => 400,
         }
     });
     if matches!(expr, FieldExpr::Compare { .. } | FieldExpr::Exists(_) | FieldExpr::Missing(_)) {

@@ -191,6 +191,7 @@ pub(super) fn keys_of(field: &FieldRef) -> Vec<String> {
             let own = INTRINSICS.iter().filter(|(own, _)| own == intrinsic);
             own.map(|(_, key)| (*key).to_owned()).collect()
         }
+        FieldRef::Text(_) => Vec::new(),
     }
 }
 

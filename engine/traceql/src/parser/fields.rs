@@ -5,7 +5,7 @@ use super::{
     compare_op,
 };
 use crate::{
-    ast::{FieldExpr, FieldRef, Static},
+    ast::{CONTAINS, FieldExpr, FieldRef, Static},
     diagnostic::{Diagnostic, nearest},
     lexer::{Token, TokenKind, field_words, is_name_char, scope_words},
     synonyms,
@@ -72,12 +72,7 @@ impl Parser<'_> {
         lhs: Deep<FieldExpr>,
         rhs: Deep<FieldExpr>,
     ) -> Deep<FieldExpr> {
-        self.patterns += 1;
-        if self.patterns > PATTERNS_MAX {
-            self.refuse(format!(
-                "more than {PATTERNS_MAX} regular expressions in one query: join them with |"
-            ));
-        }
+        self.count_pattern();
         let pattern = match rhs.node {
             FieldExpr::Literal(Static::String(pattern)) => pattern.to_string(),
             other => {
@@ -118,6 +113,7 @@ impl Parser<'_> {
                 self.advance();
                 Ok(Deep::leaf(field))
             }
+            TokenKind::Ident(word) if word == CONTAINS => self.contains(),
             TokenKind::Ident(word) => {
                 let value = match word.as_str() {
                     "minInt" => i64::MIN,
@@ -140,6 +136,36 @@ impl Parser<'_> {
                 self.unexpected("", format!("the operator is {op}="))
             }
             _ => self.unexpected("", "expected a value: an attribute such as span.http.method, an intrinsic such as duration, or a constant"),
+        }
+    }
+
+    /// Parses `contains("text")`.
+    fn contains(&mut self) -> Parsed<Deep<FieldExpr>> {
+        const USAGE: &str = "contains(\"text\") takes one string and searches the whole span; \
+                             for one field, write name =~ \"(?i).*text.*\"";
+        self.advance();
+        if !self.take_op("(") {
+            return self.unexpected(", expecting (", USAGE);
+        }
+        let TokenKind::Literal(Static::String(text)) = &self.peek().kind else {
+            return self.unexpected(", expecting STRING", USAGE);
+        };
+        let field = FieldRef::Text(text.to_string());
+        self.advance();
+        if !self.take_op(")") {
+            return self.unexpected(", expecting )", USAGE);
+        }
+        self.count_pattern();
+        Ok(Deep::leaf(FieldExpr::Field(field)))
+    }
+
+    /// Counts a regular expression, or a text that becomes one.
+    fn count_pattern(&mut self) {
+        self.patterns += 1;
+        if self.patterns > PATTERNS_MAX {
+            self.refuse(format!(
+                "more than {PATTERNS_MAX} regular expressions in one query: join them with |"
+            ));
         }
     }
 

@@ -102,10 +102,29 @@ impl BlockReader {
         wanted: &'a BooleanBuffer,
         held: &HeldChunks,
     ) -> Result<Option<StoredColumn<'a>>> {
+        if column == Column::Rest && self.rest_omits_rows(group) {
+            return Ok(None);
+        }
+        self.stored_leaf(group, (column, events), wanted, held).await
+    }
+
+    /// Returns true if the stored rest lacks rows, whose attributes only [`Column::RestByKey`] has.
+    pub fn rest_omits_rows(&self, group: usize) -> bool {
+        self.buckets_for_rest(group, &[Column::Rest]).is_some()
+    }
+
+    /// Works like [`stored_column`](Self::stored_column), but also returns a rest that
+    /// [omits rows](Self::rest_omits_rows).
+    pub async fn stored_leaf<'a>(
+        &'a self,
+        group: usize,
+        (column, events): (Column, &[EventColumn]),
+        wanted: &'a BooleanBuffer,
+        held: &HeldChunks,
+    ) -> Result<Option<StoredColumn<'a>>> {
         let mut columns = self.columns_of(group);
-        let is_whole = self.buckets_for_rest(group, &[column]).is_none();
         let leaf = match self.leaves_of(&[column], events)[..] {
-            [leaf] if is_whole && columns.is_decoded_here(leaf) => leaf,
+            [leaf] if columns.is_decoded_here(leaf) => leaf,
             _ => return Ok(None),
         };
         let fetching = async {
