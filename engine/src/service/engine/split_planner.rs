@@ -96,6 +96,20 @@ pub(super) struct SplitFacts {
     _holders: Vec<PartSource>,
 }
 
+/// The traces that may be split, and the indexed blocks that were opened to find their parts.
+struct FoundParts {
+    traces: SplitTraces,
+    indexed: Vec<PartSource>,
+}
+
+/// What a query does with its split traces, which are positions in [`SplitTraces`]. It reads the others
+/// in place.
+struct Division {
+    merged: Vec<usize>,
+    /// These are read in place, without their duplicates.
+    oversized: Vec<usize>,
+}
+
 impl SplitPlanner<'_> {
     /// Sets the split traces, the duplicates and the indexed blocks of `plan`. Cost: reads indexes, and
     /// the span ids of parts that may have new duplicates. Errors: those of the sources, `Exhausted`.
@@ -104,67 +118,106 @@ impl SplitPlanner<'_> {
         evaluated: Evaluated<'_>,
         plan: &mut ScanPlan,
     ) -> Result<SplitFacts> {
-        let limit = self.core.index.whole_max;
-        let deduplicated = self.manifest.map(|it| oversized_in(it, limit)).unwrap_or_default();
-        let known = self.known_oversized(&deduplicated, evaluated).await?;
-        let listed = self.listed(&known, evaluated);
-        let candidates = self.indexed_candidates(&deduplicated).await?;
+        // The manifest lists large traces that indexing has left split, but freed of duplicates.
+        let size_max = self.core.index.whole_max;
+        let deduplicated =
+            self.manifest.map(|manifest| oversized_in(manifest, size_max)).unwrap_or_default();
+        let known_oversized = self.known_oversized(&deduplicated, evaluated).await?;
+
+        // Find the parts of all other split traces, and choose those to merge.
+        let found = self.find_parts(&deduplicated, &known_oversized, evaluated).await?;
+        let split = &found.traces;
+        let mut division = self.divide(split, &deduplicated, evaluated).await?;
+        let has_distant_blocks = self.blocks.len() > plan.blocks.len();
+        if has_distant_blocks {
+            division.merged.retain(|&trace| self.may_touch(split, trace));
+        }
+        plan.split = self.split_plan(split, &division.merged, &plan.blocks);
+
+        // Scans of indexed blocks skip the merged traces, and the duplicates of the oversized ones.
+        let mut taken = split.indexed_rows(division.merged.iter().copied());
+        let oversized_ids = division.oversized.iter().map(|&trace| split.ids()[trace]);
+        let oversized_ids: BTreeSet<u128> = oversized_ids.chain(known_oversized).collect();
+        let oversized_ids = Vec::from_iter(oversized_ids);
+        let mut unindexed = self.unindexed_blocks();
+        unindexed.extend(self.live_parts(&oversized_ids, Evaluated::Spans).await?);
+        let mut oversized = Vec::new();
+        for id in oversized_ids {
+            let unchecked = deduplicated.binary_search(&id).is_err().then_some(&found.indexed[..]);
+            let duplicates = &mut plan.duplicates;
+            if self.skip_duplicates(id, &unindexed, unchecked, &mut taken, duplicates).await? {
+                oversized.push(id);
+            }
+        }
+        let times = self.times.with(&self.linked_times);
+        plan.indexed = self
+            .manifest
+            .and_then(|manifest| IndexedPart::of(manifest, times, taken))
+            .map(Arc::new);
+
+        let has_whole_traces = evaluated != Evaluated::Spans && !self.may_miss_splits(plan);
+        let oversized = trace_ids(oversized);
+        Ok(SplitFacts { oversized, has_whole_traces, _holders: found.indexed })
+    }
+
+    fn unindexed_blocks(&self) -> Vec<PartSource> {
+        self.blocks.iter().map(|block| PartSource::of(block.clone())).collect()
+    }
+
+    /// Returns the traces that may be split, except the `known_oversized` ones, with their parts.
+    async fn find_parts(
+        &self,
+        deduplicated: &[u128],
+        known_oversized: &[u128],
+        evaluated: Evaluated<'_>,
+    ) -> Result<FoundParts> {
+        // A trace may be split among unindexed sources, between these and an indexed block, or, if the
+        // manifest lists it, among indexed blocks.
         let mut ids = self.core.splits.find(self.tenant, self.live, self.blocks);
+        let candidates = self.indexed_candidates(deduplicated).await?;
+        let listed = self.listed(known_oversized, evaluated);
         ids.extend(candidates.iter().map(|(id, _)| id));
         ids.extend(listed.keys());
-        ids.retain(|id| known.binary_search(id).is_err());
+        ids.retain(|id| known_oversized.binary_search(id).is_err());
         ids.sort();
         ids.dedup();
-        let stored: Vec<PartSource> =
-            self.blocks.iter().map(|it| PartSource::of(it.clone())).collect();
-        let mut unindexed = stored.clone();
+
+        let mut unindexed = self.unindexed_blocks();
         // Local live parts cost no transfer, and their large values count too.
         if evaluated == Evaluated::Spans || self.head_blocks.remote.is_none() {
             unindexed.extend(self.live_parts(&ids, Evaluated::Spans).await?);
         }
-        let holders = self.holders(candidates, &listed, &unindexed, evaluated).await?;
-        let split = SplitTraces::of(ids, [&holders[..], &unindexed].concat().into());
-        let all = (0..split.ids().len()).filter(|&trace| self.is_split(&split, trace));
-        let (mut large, mut merged): (Vec<usize>, Vec<usize>) =
-            all.partition(|&it| split.size(it).exceeds(limit));
-        let fitting = self.fitting(evaluated, &split, &large, &deduplicated).await?;
-        merged.extend(large.extract_if(.., |trace| fitting.contains(trace)));
+        let indexed = self.holders(candidates, &listed, &unindexed, evaluated).await?;
+        let traces = SplitTraces::of(ids, [&indexed[..], &unindexed].concat().into());
+        Ok(FoundParts { traces, indexed })
+    }
+
+    /// Applies the table at the top of this file to the traces of `split` that really have several parts.
+    async fn divide(
+        &self,
+        split: &SplitTraces,
+        deduplicated: &[u128],
+        evaluated: Evaluated<'_>,
+    ) -> Result<Division> {
+        let size_max = self.core.index.whole_max;
+        let traces = (0..split.ids().len()).filter(|&trace| self.is_split(split, trace));
+        let (mut oversized, mut merged): (Vec<usize>, Vec<usize>) =
+            traces.partition(|&trace| split.size(trace).exceeds(size_max));
+
+        // A large trace is still merged if the columns that this query reads fit into memory.
+        let fitting = self.fitting(evaluated, split, &oversized, deduplicated).await?;
+        merged.extend(oversized.extract_if(.., |trace| fitting.contains(trace)));
         merged.sort_unstable();
+
         if evaluated == Evaluated::Spans {
-            merged.retain(|&trace| self.touches(&split, trace));
+            merged.retain(|&trace| self.touches(split, trace));
             merged = split
                 .with_duplicates(&merged, &self.core.caches.split, self.metrics, &self.pool)
                 .await?;
             // Dropping duplicates in a merge reads the whole content of a trace.
-            large.extend(merged.extract_if(.., |&mut it| split.may_fill(it, &self.pool)));
+            oversized.extend(merged.extract_if(.., |&mut trace| split.may_fill(trace, &self.pool)));
         }
-        let has_distant_blocks = self.blocks.len() > plan.blocks.len();
-        if has_distant_blocks {
-            merged.retain(|&trace| self.may_touch(&split, trace));
-        }
-        let mut taken = split.indexed_rows(merged.iter().copied());
-        plan.split = self.split_plan(&split, &merged, &plan.blocks);
-        let large: BTreeSet<u128> =
-            large.into_iter().map(|it| split.ids()[it]).chain(known.iter().copied()).collect();
-        let unindexed =
-            [stored, self.live_parts(&Vec::from_iter(large.clone()), Evaluated::Spans).await?]
-                .concat();
-        let mut oversized = Vec::new();
-        for id in large {
-            let holders = deduplicated.binary_search(&id).is_err().then_some(&holders[..]);
-            if self
-                .skip_duplicates(id, &unindexed, holders, &mut taken, &mut plan.duplicates)
-                .await?
-            {
-                oversized.push(id);
-            }
-        }
-        plan.indexed = self
-            .manifest
-            .and_then(|it| IndexedPart::of(it, self.times.with(&self.linked_times), taken))
-            .map(Arc::new);
-        let has_whole_traces = evaluated != Evaluated::Spans && !self.may_miss_splits(plan);
-        Ok(SplitFacts { oversized: trace_ids(oversized), has_whole_traces, _holders: holders })
+        Ok(Division { merged, oversized })
     }
 
     /// Returns the plan for merging `traces`. `scanned` are the unindexed blocks of the query.
