@@ -71,12 +71,12 @@ enum Action {
 }
 
 /// A process of the cluster. Killed when dropped.
-struct Member {
+struct ChildProcess {
     name: String,
     child: Child,
 }
 
-impl Drop for Member {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         // Both fail only if the process has ended already.
         drop(self.child.kill());
@@ -90,7 +90,7 @@ fn doing(what: &str) -> impl Fn(io::Error) -> Error {
 
 /// The processes that were started, or None after the cluster was stopped. A process that is
 /// dropped is killed.
-type Members = Arc<Mutex<Option<Vec<Member>>>>;
+type ChildProcesses = Arc<Mutex<Option<Vec<ChildProcess>>>>;
 
 /// Starts all processes, prints where they are, and waits for Ctrl-C.
 pub fn run(arguments: Arguments) -> Result<ExitCode> {
@@ -98,7 +98,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
         return super::block_on(status::run(server));
     }
     let runtime = runtime::client()?;
-    let members: Members = Arc::new(Mutex::new(Some(Vec::new())));
+    let members: ChildProcesses = Arc::new(Mutex::new(Some(Vec::new())));
     let outcome: Result<()> = runtime.block_on(async {
         // From here on, a signal stops the processes too, also while they are starting.
         let mut terminate = signal(SignalKind::terminate()).map_err(doing("waiting"))?;
@@ -134,7 +134,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode> {
 
 /// Starts all processes and returns when each is ready. Errors: `Unavailable` as soon as one of
 /// them ends.
-fn start_all(arguments: &Arguments, members: &Members) -> Result<()> {
+fn start_all(arguments: &Arguments, members: &ChildProcesses) -> Result<()> {
     let Arguments {
         dir, distributors, ingesters, queriers, frontends, workers, port, config, ..
     } = arguments;
@@ -316,7 +316,12 @@ enum Message {
 }
 
 /// Starts one process. A thread reads its output and sends the messages to `sender`.
-fn start(dir: &Path, name: String, text: &str, sender: mpsc::Sender<Message>) -> Result<Member> {
+fn start(
+    dir: &Path,
+    name: String,
+    text: &str,
+    sender: mpsc::Sender<Message>,
+) -> Result<ChildProcess> {
     let file = dir.join(format!("{name}.yaml"));
     fs::write(&file, text).map_err(doing("failed to write a configuration file"))?;
     let binary = std::env::current_exe().map_err(doing("failed to locate the skein executable"))?;
@@ -338,7 +343,7 @@ fn start(dir: &Path, name: String, text: &str, sender: mpsc::Sender<Message>) ->
         port: "process".into(),
         address: id,
     }));
-    let member = Member { name: name.clone(), child };
+    let member = ChildProcess { name: name.clone(), child };
     std::thread::spawn(move || {
         // Read to the end. Otherwise the process would block when the pipe is full.
         for line in BufReader::new(output).lines().map_while(std::io::Result::ok) {
@@ -362,7 +367,7 @@ fn start(dir: &Path, name: String, text: &str, sender: mpsc::Sender<Message>) ->
 }
 
 /// Asks the processes to stop, those that receive spans first, and waits for each.
-fn stop(members: Vec<Member>) -> Result<ExitCode> {
+fn stop(members: Vec<ChildProcess>) -> Result<ExitCode> {
     let order = [
         "distributor",
         "query-frontend",
@@ -372,7 +377,7 @@ fn stop(members: Vec<Member>) -> Result<ExitCode> {
         "compactor",
         "ingester",
     ];
-    let place = |member: &Member| {
+    let place = |member: &ChildProcess| {
         order.iter().position(|target| member.name.starts_with(target)).unwrap_or(order.len())
     };
     let mut members = members;

@@ -55,7 +55,7 @@ use crate::{
         Log,
         folder::{remove_all, segments, sweep},
         objects::{ObjectLog, ObjectLogSettings},
-        owner::{self, EndedBlock, Holder, Owner, Record},
+        owner::{self, EndedBlock, Owner, Record, WalHolder},
     },
     replay::covered::has_spans_of,
 };
@@ -72,7 +72,7 @@ const TENANTS_AT_ONCE: usize = 64;
 #[derive(Debug, Clone)]
 pub struct HolderSettings {
     /// The id and the address by which other processes know this one.
-    pub own: Holder,
+    pub own: WalHolder,
     /// False for a single process. It writes no heartbeats, and records neither the scope nor the
     /// segments of its log.
     pub has_peers: bool,

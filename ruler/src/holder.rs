@@ -63,7 +63,7 @@ struct Finished {
 }
 
 /// Evaluates the rules of a tenant.
-pub(crate) struct Holder<'a> {
+pub(crate) struct LeaseHolder<'a> {
     tenant: &'a mut Tenant,
     shared: Arc<Shared>,
     state: TenantState,
@@ -94,7 +94,7 @@ pub(crate) struct Holder<'a> {
     has_sent: bool,
 }
 
-impl<'a> Holder<'a> {
+impl<'a> LeaseHolder<'a> {
     pub(crate) fn new(tenant: &'a mut Tenant, state: TenantState, lease_until: u32) -> Self {
         tenant.shared.leases.roster.set_held(
             &tenant.id,

@@ -1,4 +1,4 @@
-//! The task of one tenant: it waits for the lease, and then lets a [`Holder`] evaluate the rules.
+//! The task of one tenant: it waits for the lease, and then lets a [`LeaseHolder`] evaluate the rules.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::{
     directory::RuleFiles,
-    holder::{Holder, Release},
+    holder::{LeaseHolder, Release},
     lease::{Claim, Taking},
     metrics::TenantMetrics,
     ruler::Shared,
@@ -125,7 +125,7 @@ impl Tenant {
     async fn hold(&mut self, state: TenantState, until: u32) -> Release {
         tracing::info!(tenant = %self.id, "acquired the ruler lease; this process evaluates the rules");
         self.metrics.lease_held.set(1);
-        let release = Holder::new(self, state, until).run().await;
+        let release = LeaseHolder::new(self, state, until).run().await;
         self.shown.lock().listing = None;
         let metrics = &mut self.metrics;
         metrics.lease_held.set(0);

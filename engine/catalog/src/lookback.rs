@@ -71,14 +71,14 @@ impl Lookback {
 #[derive(Debug, Default)]
 pub struct Holders {
     /// The row groups in the other segments, ascending.
-    pub found: Vec<Holder>,
+    pub found: Vec<CandidateRowGroup>,
     /// The skipped segments, each with its error.
     pub unreadable: Vec<(Arc<IndexSegment>, Error)>,
 }
 
 /// A row group that may have a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Holder {
+pub struct CandidateRowGroup {
     /// The hash of the trace.
     pub hash: u64,
     /// The serial of the block, which is not dropped.
@@ -157,7 +157,7 @@ pub async fn copies_since(
     let mut candidates = Vec::new();
     let Holders { found, unreadable } = ask(segments, tenant, questions, all.len()).await?;
     let compared_from = unreadable.iter().map(|(it, _)| end_of(it)).fold(compared_from, u64::max);
-    for Holder { hash, serial, .. } in found {
+    for CandidateRowGroup { hash, serial, .. } in found {
         let from = hashed.partition_point(|(own, _)| *own < hash);
         let same = hashed[from..].iter().take_while(|(own, _)| *own == hash);
         candidates.extend(same.map(|(_, trace)| (trace.id, serial)));
@@ -235,7 +235,11 @@ async fn ask(
                 if let Some((block, group)) = blocks.by_group(posting.group)
                     && !segment.dropped.contains(block.serial)
                 {
-                    holders.push(Holder { hash: posting.hash, serial: block.serial, group });
+                    holders.push(CandidateRowGroup {
+                        hash: posting.hash,
+                        serial: block.serial,
+                        group,
+                    });
                 }
             }
             Ok::<_, Error>(holders)

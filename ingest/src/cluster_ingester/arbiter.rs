@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_base::clock::Stopwatch;
 
 use super::{Contact, Neighbours};
-use crate::log::owner::{Heartbeat, Holder, Record};
+use crate::log::owner::{Heartbeat, Record, WalHolder};
 
 /// The time in which a living ingester notices that it is missed, and shows a heartbeat.
 const SILENCE: Wait = Wait { time: Duration::from_secs(5), looks: 3 };
@@ -55,8 +55,8 @@ pub(super) struct Verdict {
 pub(super) struct Arbiter {
     looks: u64,
     /// The id of each holder's last heartbeat, and when it appeared.
-    heartbeats: BTreeMap<Holder, (String, Option<Moment>)>,
-    missed_since: BTreeMap<Holder, Moment>,
+    heartbeats: BTreeMap<WalHolder, (String, Option<Moment>)>,
+    missed_since: BTreeMap<WalHolder, Moment>,
     /// The last moment with a reason to yield.
     outranked: Option<Moment>,
 }
@@ -71,7 +71,7 @@ impl Arbiter {
         &mut self,
         others: &[&'a Record],
         now: Moment,
-    ) -> BTreeMap<&'a Holder, &'a Heartbeat> {
+    ) -> BTreeMap<&'a WalHolder, &'a Heartbeat> {
         let (before, mut living) = (std::mem::take(&mut self.heartbeats), BTreeMap::new());
         for Record { owner, .. } in others {
             let Some(heartbeat) = &owner.heartbeat else { continue };
@@ -88,7 +88,7 @@ impl Arbiter {
     /// Applies the rules to all `records` of the store.
     pub(super) fn judge(
         &mut self,
-        own: &Holder,
+        own: &WalHolder,
         records: &[Record],
         neighbours: &dyn Neighbours,
     ) -> Verdict {
@@ -97,10 +97,10 @@ impl Arbiter {
         let others: Vec<&Record> = records.iter().filter(|it| it.owner.holder != *own).collect();
         let (living, open) =
             (self.living(&others, now), others.iter().filter(|it| it.owner.ended.is_none()));
-        let mut holders: BTreeMap<&Holder, Vec<&str>> =
+        let mut holders: BTreeMap<&WalHolder, Vec<&str>> =
             living.keys().map(|&it| (it, Vec::new())).collect();
         open.clone().for_each(|it| holders.entry(&it.owner.holder).or_default().push(&it.log));
-        let mut missed: BTreeMap<&Holder, Contact> =
+        let mut missed: BTreeMap<&WalHolder, Contact> =
             holders.iter().map(|(&it, logs)| (it, neighbours.contact(it, logs))).collect();
         missed.retain(|_, contact| *contact != Contact::Reached);
         self.missed_since = missed
@@ -109,15 +109,16 @@ impl Arbiter {
             .collect();
 
         let rank = neighbours.rank();
-        let outranks =
-            |holder: &Holder| living.get(holder).is_some_and(|it| (it.rank, holder) > (rank, own));
+        let outranks = |holder: &WalHolder| {
+            living.get(holder).is_some_and(|it| (it.rank, holder) > (rank, own))
+        };
         if rank.is_none()
             || living.iter().any(|(holder, it)| it.lost.contains(own) && outranks(holder))
         {
             self.outranked = Some(now);
         }
         let yields = self.outranked.is_some_and(|last| !self.has_passed(LOSS, last));
-        let is_lost_for = |wait, holder: &Holder| {
+        let is_lost_for = |wait, holder: &WalHolder| {
             missed.get(holder) == Some(&Contact::Lost)
                 && self.has_passed(wait, self.missed_since[holder])
         };

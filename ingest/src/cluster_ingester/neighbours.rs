@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::log::owner::Holder;
+use crate::log::owner::WalHolder;
 
 /// Whether another ingester is in contact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum Contact {
 /// taken over needlessly, or later than possible.
 pub trait Neighbours: fmt::Debug + Send + Sync + 'static {
     /// Returns the contact to another ingester, whose open `logs` identify it if gossip does not.
-    fn contact(&self, holder: &Holder, logs: &[&str]) -> Contact;
+    fn contact(&self, holder: &WalHolder, logs: &[&str]) -> Contact;
 
     /// Returns a number that grows with the part of the cluster that this process is connected to.
     /// Returns None if the members have excluded this process.
@@ -47,7 +47,7 @@ pub trait Neighbours: fmt::Debug + Send + Sync + 'static {
 pub struct Alone;
 
 impl Neighbours for Alone {
-    fn contact(&self, _: &Holder, _: &[&str]) -> Contact {
+    fn contact(&self, _: &WalHolder, _: &[&str]) -> Contact {
         Contact::Lost
     }
 }

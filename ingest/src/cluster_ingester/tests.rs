@@ -39,7 +39,7 @@ type Instances = parking_lot::Mutex<BTreeSet<String>>;
 struct Suspicion(Instances, Instances, AtomicUsize);
 
 impl Neighbours for Suspicion {
-    fn contact(&self, holder: &Holder, _: &[&str]) -> Contact {
+    fn contact(&self, holder: &WalHolder, _: &[&str]) -> Contact {
         if !self.0.lock().contains(&holder.instance) {
             return Contact::Reached;
         }
@@ -103,7 +103,7 @@ impl Node {
             })
         };
         let settings = HolderSettings {
-            own: Holder { instance: name.into(), address: format!("http://{name}") },
+            own: WalHolder { instance: name.into(), address: format!("http://{name}") },
             join_wait,
             timer_speedup: 1,
             has_peers,
@@ -460,7 +460,7 @@ async fn a_late_part_of_a_log_replaces_no_block() {
 async fn segments_of_an_ended_log_are_removed_with_its_record() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     for (log, end_unix_nano) in [("old", 1), ("young", SystemClock.now_unix_nano())] {
-        let holder = Holder { instance: "dead".into(), address: String::new() };
+        let holder = WalHolder { instance: "dead".into(), address: String::new() };
         owner::create(&*store, log, holder, 1).await.unwrap();
         let record = owner::read(&*store, log).await.unwrap().unwrap();
         record.end(&*store, Vec::new(), end_unix_nano).await.unwrap().unwrap();
@@ -476,7 +476,7 @@ async fn segments_of_an_ended_log_are_removed_with_its_record() {
 #[tokio::test]
 async fn objects_of_ended_logs_are_removed_after_a_day() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let own = Holder { instance: "a".into(), address: String::new() };
+    let own = WalHolder { instance: "a".into(), address: String::new() };
     owner::create(&*store, "known", own, 1).await.unwrap();
     let name = format!("{:020}", 1);
     let foreign =
@@ -514,7 +514,7 @@ async fn an_ingester_that_answers_keeps_its_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ended_log_names_all_its_recent_blocks_whoever_wrote_them() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let holder = Holder { instance: "a".into(), address: "http://a".into() };
+    let holder = WalHolder { instance: "a".into(), address: "http://a".into() };
     owner::create(&*store, "dead", holder, 1).await.unwrap();
     let now = SystemClock.now_unix_nano();
     let blocks = std::iter::repeat_n(("dead", now), 1100).chain([("dead", 1), ("other", now)]);

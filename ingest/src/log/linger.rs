@@ -24,55 +24,92 @@ const SHORT_SEGMENTS_MAX: u32 = 128;
 pub(super) const PROMPT: Duration = Duration::from_millis(50);
 /// The smallest group. For fewer appends, an early write is not worth its price.
 const GROUP_MIN: usize = 5;
+/// A group has this many times the prompt appends that independent senders would have by chance. The
+/// prompt time is a quarter of the short linger, so then five of eight appends must be prompt.
+const GROUP_EXCESS: f64 = 2.5;
 /// Groups are measured again after 4, 16, 64, and at most this many early segments.
 const EARLY_SEGMENTS_MAX: u32 = 128;
-const GROUPS_SEEN_MAX: u32 = 4;
+const CONFIDENCE_MAX: u32 = 4;
 
 /// The linger of one log.
 #[derive(Debug)]
 pub(super) struct Linger {
     /// The linger of the settings, which holds for all segments.
     fixed: Option<Duration>,
+    backoff: Backoff,
+    groups: Groups,
+}
+
+/// Suspends the long linger while it brings no further appends.
+#[derive(Debug, Default)]
+struct Backoff {
     /// The number of coming segments that have the short linger, whatever their size.
     short_segments: u32,
     /// The number of long lingers in a row that have brought no further appends.
     failures: u32,
-    /// The size of the last group.
-    group: usize,
-    /// The number of coming segments that end with a group.
+}
+
+impl Backoff {
+    /// Pauses for 1, 4, 16, … segments. A single failure may be chance, so it must cost few writes.
+    fn note_failure(&mut self) {
+        self.short_segments = 4_u32.saturating_pow(self.failures).min(SHORT_SEGMENTS_MAX);
+        self.failures = self.failures.saturating_add(1);
+    }
+}
+
+/// Recognises the groups of an exporter with a backlog.
+///
+/// A segment that is written early cannot show whether the group has grown. So early segments alternate
+/// with one that waits for its whole linger, and measures the group again.
+#[derive(Debug, Default)]
+struct Groups {
+    /// The appends of the last measured group.
+    size: usize,
+    /// The number of segments that may be written early before the next measurement.
     early_segments: u32,
-    /// Rises with each whole linger that had a group, and falls with each that had none.
-    groups_seen: u32,
+    /// Rises with each measurement that has found a group, and falls with each that has not.
+    confidence: u32,
+}
+
+impl Groups {
+    /// Records a segment that has waited for its whole linger. `prompt` of its `appends` came right after
+    /// the previous acknowledgement, `interval` ago.
+    fn measure(&mut self, appends: usize, prompt: usize, interval: Duration) {
+        // Independent senders spread their appends evenly over the interval.
+        let prompt_by_chance = appends as f64 * PROMPT.div_duration_f64(interval);
+        if prompt >= GROUP_MIN && prompt as f64 >= GROUP_EXCESS * prompt_by_chance {
+            self.size = prompt;
+            self.confidence = (self.confidence + 1).min(CONFIDENCE_MAX);
+            self.early_segments = 4_u32.pow(self.confidence).min(EARLY_SEGMENTS_MAX);
+        } else {
+            self.confidence = self.confidence.saturating_sub(1);
+            self.early_segments = 0;
+        }
+    }
 }
 
 impl Linger {
     pub(super) fn new(fixed: Option<Duration>) -> Self {
-        Self { fixed, short_segments: 0, failures: 0, group: 0, early_segments: 0, groups_seen: 0 }
+        Self { fixed, backoff: Backoff::default(), groups: Groups::default() }
     }
 
     /// Returns the linger of the next segment, which has `bytes` so far.
     pub(super) fn of_segment(&self, bytes: usize) -> Duration {
-        let is_long = bytes < TINY_BYTES && self.short_segments == 0 && self.groups_seen == 0;
-        self.fixed.unwrap_or(if is_long { LONG } else { SHORT })
+        let is_worth_waiting = self.backoff.short_segments == 0 && self.groups.confidence == 0;
+        self.fixed.unwrap_or(if bytes < TINY_BYTES && is_worth_waiting { LONG } else { SHORT })
     }
 
     /// Returns true if a segment with so many appends need not wait for the end of its linger.
     pub(super) fn is_complete(&self, appends: usize) -> bool {
-        self.fixed.is_none() && self.early_segments > 0 && appends >= self.group
+        self.fixed.is_none() && self.groups.early_segments > 0 && appends >= self.groups.size
     }
 
     /// Records the appends of a segment that was complete `interval` after the previous one.
     pub(super) fn note_appends(&mut self, appends: usize, prompt: usize, interval: Duration) {
-        // Independent senders spread their appends evenly over the interval.
-        let by_chance = appends as f64 * PROMPT.div_duration_f64(interval);
         if self.is_complete(appends) {
-            self.early_segments -= 1;
-        } else if prompt >= GROUP_MIN && prompt as f64 >= 2.5 * by_chance {
-            self.groups_seen = (self.groups_seen + 1).min(GROUPS_SEEN_MAX);
-            self.early_segments = 4_u32.pow(self.groups_seen).min(EARLY_SEGMENTS_MAX);
-            self.group = prompt;
+            self.groups.early_segments -= 1;
         } else {
-            (self.early_segments, self.groups_seen) = (0, self.groups_seen.saturating_sub(1));
+            self.groups.measure(appends, prompt, interval);
         }
     }
 
@@ -80,13 +117,12 @@ impl Linger {
     /// came, and `waited` until the segment was complete.
     pub(super) fn note_segment(&mut self, bytes: usize, last_append: Duration, waited: Duration) {
         if self.of_segment(bytes) != LONG {
-            self.short_segments = self.short_segments.saturating_sub(1);
+            self.backoff.short_segments = self.backoff.short_segments.saturating_sub(1);
         } else if last_append >= SHORT {
-            self.failures = 0;
+            // The short linger would have missed this append.
+            self.backoff.failures = 0;
         } else if waited > SHORT {
-            // A single failure may be chance, so it must cost few writes.
-            self.short_segments = 4_u32.saturating_pow(self.failures).min(SHORT_SEGMENTS_MAX);
-            self.failures = self.failures.saturating_add(1);
+            self.backoff.note_failure();
         }
     }
 }
@@ -112,7 +148,7 @@ mod tests {
     use crate::log::{
         self, Log,
         objects::{ObjectLog, ObjectLogSettings},
-        owner::Holder,
+        owner::WalHolder,
     };
 
     const TEN_MINUTES: Duration = Duration::from_secs(600);
@@ -182,7 +218,7 @@ mod tests {
         let wait_put_per_call = Duration::from_millis(25);
         let latency = ThrottleConfig { wait_put_per_call, ..ThrottleConfig::default() };
         let store = Arc::new(ThrottledStore::new(InMemory::new(), latency));
-        let holder = Holder { instance: "a".into(), address: "http://a".into() };
+        let holder = WalHolder { instance: "a".into(), address: "http://a".into() };
         let settings = ObjectLogSettings::default();
         let log = ObjectLog::create(store, Arc::new(SystemClock), holder, settings, None).await;
         let (log, began) = (Arc::new(log.unwrap()), Stopwatch::start());

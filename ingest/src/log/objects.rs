@@ -50,7 +50,7 @@ use super::{
     FutureBlock, Log, Scan, folder,
     linger::{self, Linger},
     links::Links,
-    owner::{self, EndedBlock, Holder, Owner},
+    owner::{self, EndedBlock, Owner, WalHolder},
     read_record,
 };
 use crate::wal::Records;
@@ -155,7 +155,7 @@ impl ObjectLog {
     pub async fn create(
         store: Arc<dyn ObjectStore>,
         clock: Arc<dyn Clock>,
-        holder: Holder,
+        holder: WalHolder,
         settings: ObjectLogSettings,
         scope: Option<LogScope>,
     ) -> Result<Self> {
@@ -174,7 +174,7 @@ impl ObjectLog {
         store: Arc<dyn ObjectStore>,
         clock: Arc<dyn Clock>,
         record: &owner::Record,
-        holder: Holder,
+        holder: WalHolder,
     ) -> Result<Option<Self>> {
         if record.owner.ended.is_some() {
             return Ok(None);

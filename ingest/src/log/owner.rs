@@ -32,7 +32,7 @@ const READS_AT_ONCE: usize = 32;
 
 /// A process that holds a log.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Holder {
+pub struct WalHolder {
     /// The id of the instance.
     pub instance: String,
     /// The address on which other processes ask it, as `http://host:port`.
@@ -57,7 +57,7 @@ pub struct Heartbeat {
     /// True if it waits for the heartbeats of others.
     pub asks: bool,
     /// The ingesters that its side of the cluster cannot use.
-    pub lost: Vec<Holder>,
+    pub lost: Vec<WalHolder>,
 }
 
 /// The contents of an owner record.
@@ -68,7 +68,7 @@ pub struct Owner {
     /// 0 for the process that writes the log. Each process that takes the log over adds 1.
     pub epoch: u64,
     /// The process that holds the log.
-    pub holder: Holder,
+    pub holder: WalHolder,
     /// When the record was written.
     pub since_unix_nano: u64,
     /// Set when all spans of the log are in blocks: the newest of these blocks. A query needs them,
@@ -109,7 +109,7 @@ fn path(log: &str) -> Path {
 }
 
 impl Owner {
-    fn new(epoch: u64, holder: Holder, now_unix_nano: u64) -> Self {
+    fn new(epoch: u64, holder: WalHolder, now_unix_nano: u64) -> Self {
         Self {
             format: FORMAT,
             epoch,
@@ -139,7 +139,7 @@ impl Owner {
 pub async fn create(
     store: &dyn ObjectStore,
     log: &str,
-    holder: Holder,
+    holder: WalHolder,
     now_unix_nano: u64,
 ) -> Result<()> {
     create_with(store, log, holder, None, now_unix_nano).await
@@ -149,7 +149,7 @@ pub async fn create(
 pub(super) async fn create_with(
     store: &dyn ObjectStore,
     log: &str,
-    holder: Holder,
+    holder: WalHolder,
     scope: Option<LogScope>,
     now_unix_nano: u64,
 ) -> Result<()> {
@@ -165,7 +165,7 @@ pub(super) async fn create_with(
 pub(super) async fn adopt(
     store: &dyn ObjectStore,
     log: &str,
-    holder: Holder,
+    holder: WalHolder,
     now_unix_nano: u64,
 ) -> Result<bool> {
     let bytes = Owner::new(1, holder, now_unix_nano).bytes()?;
@@ -175,7 +175,7 @@ pub(super) async fn adopt(
 /// Writes or replaces the heartbeat of `holder`. Errors: those of the store.
 pub(crate) async fn write_heartbeat(
     store: &dyn ObjectStore,
-    holder: Holder,
+    holder: WalHolder,
     heartbeat: Heartbeat,
     now_unix_nano: u64,
 ) -> Result<()> {
@@ -250,7 +250,7 @@ impl Record {
     pub async fn take(
         &self,
         store: &dyn ObjectStore,
-        holder: Holder,
+        holder: WalHolder,
         now_unix_nano: u64,
     ) -> Result<Option<Owner>> {
         // This process may have hung since it read the record. Some stores, such as older versions
@@ -311,8 +311,8 @@ mod tests {
 
     use super::*;
 
-    fn holder(name: &str) -> Holder {
-        Holder { instance: name.into(), address: format!("http://{name}:7947") }
+    fn holder(name: &str) -> WalHolder {
+        WalHolder { instance: name.into(), address: format!("http://{name}:7947") }
     }
 
     #[tokio::test]

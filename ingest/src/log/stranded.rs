@@ -19,7 +19,7 @@ use skein_catalog::poll::Poller;
 
 use super::{
     Scan, Visit, folder,
-    owner::{self, Holder},
+    owner::{self, WalHolder},
     read_record,
 };
 use crate::{
@@ -124,7 +124,7 @@ pub async fn in_store(store: &dyn ObjectStore, poller: &Poller, logs: Logs) -> R
 pub async fn adopt_ownerless(
     store: &dyn ObjectStore,
     poller: &Poller,
-    holder: &Holder,
+    holder: &WalHolder,
     now_unix_nano: u64,
 ) -> Result<()> {
     for log in in_store(store, poller, Logs::Ownerless).await? {

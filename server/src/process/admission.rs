@@ -20,7 +20,7 @@ use object_store::{ObjectStore, path::Path};
 use ring::hmac;
 use skein_base::error::{Error, Result};
 use skein_compact::{Assignment, JobQueue, JobRequest, Progress};
-use skein_ingest::log::owner::{self, CLUSTER_FOLDER, Holder};
+use skein_ingest::log::owner::{self, CLUSTER_FOLDER, WalHolder};
 use skein_ring::{Member, Membership, Role};
 use skein_spans::BlockId;
 use skein_store::swap;
@@ -35,7 +35,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Admits the processes that share a store.
 pub(super) struct Admission {
     store: Arc<dyn ObjectStore>,
-    own: Holder,
+    own: WalHolder,
     secret: Vec<u8>,
     cluster_label: String,
     pub(super) identity: Arc<Identity>,
@@ -67,7 +67,7 @@ impl Admission {
     /// Reads the secret of `store`, or makes one. `own` is this process. Errors: those of the store.
     pub(super) async fn open(
         store: Arc<dyn ObjectStore>,
-        own: Holder,
+        own: WalHolder,
         cluster_label: String,
     ) -> Result<Self> {
         let mut admission = Self {
@@ -189,7 +189,7 @@ impl Admission {
         }
         // The secret would not be enough here: a copy of the bucket has it too.
         let Some(log) = &process.log else { return Ok(Verdict::Undecided) };
-        let holder = Holder { instance: process.id.clone(), address: process.address.clone() };
+        let holder = WalHolder { instance: process.id.clone(), address: process.address.clone() };
         Ok(match owner::read(&*self.store, log).await? {
             Some(record) if record.owner.holder == holder => Verdict::Member,
             Some(_) => Verdict::Undecided,

@@ -217,8 +217,15 @@ pub(super) async fn open(
     );
     let process = Arc::new(process.among(health.clone()));
     let name = joined.own.instance;
-    let member =
-        Member { members: joined.members, name, roles, health, ingester, cluster_port, _checks };
+    let member = ClusterParts {
+        members: joined.members,
+        name,
+        roles,
+        health,
+        ingester,
+        cluster_port,
+        _checks,
+    };
     Ok(OpenRoles {
         storage,
         generator,
@@ -244,7 +251,7 @@ fn spawn_checks(
 }
 
 /// The parts of a process that exist only in a cluster.
-pub(crate) struct Member {
+pub(crate) struct ClusterParts {
     pub(super) members: Arc<Membership>,
     /// The name of this process in the cluster.
     pub(crate) name: String,
@@ -255,7 +262,7 @@ pub(crate) struct Member {
     _checks: JoinSet<()>,
 }
 
-impl Member {
+impl ClusterParts {
     /// Returns a function that lists the names of the living query-frontends.
     pub(crate) fn frontends(&self) -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
         let members = self.members.clone();

@@ -21,7 +21,7 @@ use skein_catalog::poll::{Poller, Reader};
 use skein_compact::cluster::IngesterLogs;
 use skein_config::cluster::{ClusterSection, LOGS_AGE_MAX, Memberlist, Roles};
 use skein_engine::memory::is_thread_of_rules;
-use skein_ingest::log::owner::{self, FORMAT, Holder};
+use skein_ingest::log::owner::{self, FORMAT, WalHolder};
 use skein_ring::{
     instance::{InstanceState, Role},
     member::{Member, Own},
@@ -49,7 +49,7 @@ pub struct Joined {
     /// All members.
     pub members: Arc<Membership>,
     /// The id and the address by which others know this process.
-    pub own: Holder,
+    pub own: WalHolder,
     pub(super) identity: Arc<Identity>,
 }
 
@@ -89,7 +89,7 @@ pub async fn join(
         )
     };
     let holder =
-        Holder { instance: name, address: format!("http://{}", SocketAddr::new(address, port)) };
+        WalHolder { instance: name, address: format!("http://{}", SocketAddr::new(address, port)) };
     let admission = Admission::open(store, holder.clone(), settings.cluster_label.clone()).await?;
     let own = Own {
         roles: ring_roles(roles),
@@ -159,7 +159,7 @@ pub(crate) fn is_here(member: &Member) -> bool {
 
 /// Returns true if `holder` names this member. The address counts too, because processes can share
 /// a host name.
-pub(super) fn is_holder(member: &Member, holder: &Holder) -> bool {
+pub(super) fn is_holder(member: &Member, holder: &WalHolder) -> bool {
     member.id == holder.instance && member.address == holder.address
 }
 
@@ -206,7 +206,7 @@ impl StoredLogs {
 impl IngesterLogs for StoredLogs {
     async fn is_any_waiting(&self) -> Result<bool> {
         let members = self.members.members();
-        let is_alive = |holder: &Holder| {
+        let is_alive = |holder: &WalHolder| {
             members.iter().any(|member| is_here(member) && is_holder(member, holder))
         };
         let records = owner::list(&*self.store).await?;

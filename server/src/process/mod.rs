@@ -66,7 +66,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use cluster::Member;
+use cluster::ClusterParts;
 use control::{Process, StopHandle};
 use memory::MemoryBudgets;
 use overrides::Overrides;
@@ -132,7 +132,7 @@ struct OpenRoles {
     /// The ingester of a single process. In a cluster, `member` has the ingester.
     ingester: Option<Ingester>,
     /// None in a single process.
-    member: Option<Member>,
+    member: Option<ClusterParts>,
 }
 
 /// The addresses on which the process listens.

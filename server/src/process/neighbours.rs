@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use skein_ingest::{
     cluster_ingester::{Contact, Neighbours},
-    log::owner::{FORMAT, Holder},
+    log::owner::{FORMAT, WalHolder},
 };
 use skein_ring::{InstanceState, Member, Role, health::Problem};
 use skein_wire::peers::{Condition, Probe, Work};
@@ -68,7 +68,7 @@ impl Ingesters {
 }
 
 impl Neighbours for Ingesters {
-    fn contact(&self, holder: &Holder, logs: &[&str]) -> Contact {
+    fn contact(&self, holder: &WalHolder, logs: &[&str]) -> Contact {
         if let Some(member) = self.members().iter().find(|it| is_here(it) && is_holder(it, holder))
         {
             // It may have lost the store in the middle of a takeover.

@@ -13,7 +13,7 @@ use skein_ingest::{
     ingester::Ingester,
     ingester_metrics::IngesterMetrics,
     log::{
-        owner::Holder,
+        owner::WalHolder,
         stranded::{self, Logs},
         unflushed::{self, LostLogs},
     },
@@ -92,7 +92,7 @@ impl WalChecks {
     }
 
     /// Has `own` replay the WALs in the store that have lost their owner record.
-    pub(crate) async fn adopt(&self, own: &Holder) {
+    pub(crate) async fn adopt(&self, own: &WalHolder) {
         let LostLogs { store, poller, .. } = &self.lost;
         or_log(stranded::adopt_ownerless(&**store, poller, own, self.clock.now_unix_nano()).await);
     }
@@ -106,7 +106,7 @@ impl WalChecks {
     pub(crate) async fn run_in_store(
         &self,
         ingester: &ClusterIngester,
-        own: &Holder,
+        own: &WalHolder,
         neighbours: &dyn Neighbours,
     ) {
         let adopting = async {

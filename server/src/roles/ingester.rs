@@ -24,7 +24,7 @@ use skein_ingest::{
         Log,
         disk::DiskLog,
         objects::ObjectLogSettings,
-        owner::{CLUSTER_FOLDER, Holder},
+        owner::{CLUSTER_FOLDER, WalHolder},
         unflushed,
     },
     metrics::Metrics,
@@ -156,7 +156,7 @@ async fn open_in_store(
     swap::check(&*storage.store, &Path::from(CLUSTER_FOLDER)).await?;
     // Only the loss detection uses the directory, so the disk may be read-only.
     drop(std::fs::create_dir_all(&shared.settings.storage.trace.wal.path));
-    let own = Holder { instance: shared.settings.target.clone(), address: String::new() };
+    let own = WalHolder { instance: shared.settings.target.clone(), address: String::new() };
     let (ingester, cutting) =
         in_cluster(shared, storage, own, Duration::ZERO, Arc::new(Alone), metrics)?;
     ingester.ready().await;
@@ -174,7 +174,7 @@ async fn open_in_store(
 pub(crate) fn in_cluster(
     shared: &Arc<ProcessContext>,
     storage: &Storage,
-    own: Holder,
+    own: WalHolder,
     join_wait: Duration,
     neighbours: Arc<dyn Neighbours>,
     metrics: Arc<Metrics>,

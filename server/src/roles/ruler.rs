@@ -33,7 +33,7 @@ use skein_ruler::{
 use super::{querier::Querier, query_frontend::Listeners};
 use crate::{
     process::{
-        ProcessContext, cluster::Member, memory::MemoryBudgets, storage::Storage, tasks::Task,
+        ProcessContext, cluster::ClusterParts, memory::MemoryBudgets, storage::Storage, tasks::Task,
     },
     runtime,
 };
@@ -57,7 +57,7 @@ pub(crate) async fn open(
     storage: &Storage,
     querier: &mut Querier,
     generator: &Arc<Generator>,
-    member: Option<&Member>,
+    member: Option<&ClusterParts>,
     listeners: &Listeners,
 ) -> Result<OpenRuler> {
     if member.is_some_and(|member| !member.roles.query_frontend) {

@@ -15,7 +15,7 @@ use skein_base::{determinism::simulate, tenant::TenantId};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_ingest::{
     cluster_ingester::{ClusterIngester, Contact, Neighbours},
-    log::owner::{self, Holder},
+    log::owner::{self, WalHolder},
 };
 use skein_query::{QueryService, TraceRequest};
 use skein_source::live::{HeadBlockSize, LiveHeadBlock, LiveSpans};
@@ -51,7 +51,7 @@ struct Belief {
 struct View(usize, Mutex<Belief>);
 
 impl Neighbours for View {
-    fn contact(&self, holder: &Holder, _: &[&str]) -> Contact {
+    fn contact(&self, holder: &WalHolder, _: &[&str]) -> Contact {
         if self.1.lock().lost[holder.address.parse::<usize>().unwrap()] {
             Contact::Lost
         } else {
@@ -137,7 +137,7 @@ impl Cluster {
     fn start(&self, at: usize) -> Node {
         let (store, view) = (self.bucket.faulty(), Arc::new(View(at, Mutex::default())));
         let ((catalog, poller), (_stop, stop)) = (catalog_of(&store), watch::channel(false));
-        let own = Holder { instance: at.to_string(), address: at.to_string() };
+        let own = WalHolder { instance: at.to_string(), address: at.to_string() };
         let ingester = Arc::new(ingester(
             &store,
             &catalog,

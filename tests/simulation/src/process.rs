@@ -26,7 +26,7 @@ use skein_ingest::{
     erasure_filter::ErasureFilter,
     ingester::{Ingester, IngesterSettings},
     ingester_metrics::IngesterMetrics,
-    log::{objects::ObjectLogSettings, owner::Holder},
+    log::{objects::ObjectLogSettings, owner::WalHolder},
     metrics::Metrics,
 };
 use skein_source::live::LiveSpans;
@@ -212,7 +212,7 @@ pub fn ingester(
     poller: &Arc<Poller>,
     clock: &Arc<Time>,
     block_spans: usize,
-    member: Option<(Holder, Arc<dyn Neighbours>)>,
+    member: Option<(WalHolder, Arc<dyn Neighbours>)>,
 ) -> ClusterIngester {
     let registry = Registry::new();
     let (own, shared) =
@@ -225,7 +225,7 @@ pub fn ingester(
     });
     let has_peers = member.is_some();
     let (own, neighbours) = member.unwrap_or_else(|| {
-        (Holder { instance: "all".into(), address: String::new() }, Arc::new(Alone))
+        (WalHolder { instance: "all".into(), address: String::new() }, Arc::new(Alone))
     });
     let holder = HolderSettings {
         own,

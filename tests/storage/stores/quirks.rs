@@ -16,7 +16,7 @@ use futures::future::{join_all, try_join_all};
 use object_store::PutMode;
 use skein_base::tenant::TenantId;
 use skein_catalog::kept::{self, KeptId, KeptWriter};
-use skein_ingest::log::owner::{self, Holder};
+use skein_ingest::log::owner::{self, WalHolder};
 
 use super::{
     spans::{count, on_bucket, on_s3, send, spans, try_send},
@@ -167,7 +167,7 @@ fn a_store_that_does_not_delete_is_noticed_at_the_start() {
 fn a_process_that_hung_does_not_bring_back_a_removed_log() {
     let bucket = start_bucket(Rules { conditions: Conditions::MatchesMissing, ..Rules::default() });
     let store = open("s3", &bucket.s3(), &MINIO).unwrap();
-    let holder = Holder { instance: "a".into(), address: String::new() };
+    let holder = WalHolder { instance: "a".into(), address: String::new() };
     wait(owner::create(&*store, "log", holder.clone(), 1)).unwrap();
     let seen = wait(owner::read(&*store, "log")).unwrap().unwrap();
     wait(owner::remove(&*store, "log")).unwrap();

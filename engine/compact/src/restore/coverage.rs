@@ -79,7 +79,7 @@ pub(super) enum Origin {
 }
 
 /// Some rows of a block that the store will have after the restore.
-struct Member {
+struct FutureRows {
     side: Side,
     block: Block,
     seconds: Range<u64>,
@@ -98,7 +98,7 @@ struct Opened {
 /// The blocks that the store will have after the restore.
 pub(super) struct Coverage<'a> {
     context: &'a Context,
-    members: Vec<Member>,
+    members: Vec<FutureRows>,
     /// A superset of the seconds of the members that are not [`Origin::Indexed`].
     unindexed_seconds: Ranges,
     open: BTreeMap<(Side, BlockId), Opened>,
@@ -166,7 +166,7 @@ impl<'a> Coverage<'a> {
             let own = std::iter::once(seconds.clone()).collect();
             self.unindexed_seconds = self.unindexed_seconds.with(&own).coarsened(RANGES_MAX);
         }
-        self.members.push(Member { side, block, seconds, is_sibling: origin != Origin::Other });
+        self.members.push(FutureRows { side, block, seconds, is_sibling: origin != Origin::Other });
     }
 
     pub(super) fn remove(&mut self, id: BlockId) {
