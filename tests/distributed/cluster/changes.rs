@@ -315,7 +315,15 @@ impl Workers for ScopedLog {
 async fn a_query_needs_only_the_logs_that_can_have_its_tenant_and_time() {
     let others = TestCluster::start(live(), blocks()).await;
     let window = Some(skein_base::time::Window { start_seconds: 1, end_seconds: 1000 });
-    for (first_second, is_needed) in [(None, false), (Some(7200), false), (Some(3600), true)] {
+    for (query, first_second, is_needed) in [
+        ("{ }", None, false),
+        ("{ }", Some(7200), false),
+        ("{ }", Some(3600), true),
+        // The other spans of a trace can start at any time.
+        ("{ } >> { }", None, false),
+        ("{ } >> { }", Some(7200), true),
+        ("{ traceDuration > 1h }", Some(7200), true),
+    ] {
         let workers = Arc::new(ScopedLog(others.nodes[0].url.clone(), first_second));
         let engine = Arc::new(one_process(Vec::new(), Vec::new()).await);
         let coordinator = Coordinator::new(
@@ -327,11 +335,11 @@ async fn a_query_needs_only_the_logs_that_can_have_its_tenant_and_time() {
         let answer = coordinator
             .search(
                 &TenantId::single(),
-                skein_query::SearchRequest { window, ..request("{ }", 10, None) },
+                skein_query::SearchRequest { window, ..request(query, 10, None) },
                 None,
             )
             .await;
-        assert_eq!(answer.is_err(), is_needed, "{first_second:?}");
+        assert_eq!(answer.is_err(), is_needed, "{query} {first_second:?}");
     }
 }
 

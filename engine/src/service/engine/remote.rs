@@ -229,8 +229,12 @@ impl Engine {
         remote: &'a dyn RemoteLive,
     ) -> BoxFuture<'a, Result<PlannedScan>> {
         Box::pin(async move {
-            let last_second =
-                needs.iter().map(|need| last_second_of(need.window)).max().unwrap_or(u64::MAX);
+            // A trace of the time range can have live spans that start hours later.
+            let relates_spans = evaluated.relates_spans();
+            let of_need = |need: &BlockNeed| {
+                last_second_of(need.window.filter(|_| !(relates_spans && need.whole_traces)))
+            };
+            let last_second = needs.iter().map(of_need).max().unwrap_or(u64::MAX);
             let LiveListing { head_blocks: mut live, recent_blocks } =
                 remote.list_until(tenant, last_second).await?;
             let view = self.core.reader.view_with(tenant, &recent_blocks).await?;

@@ -66,6 +66,15 @@ impl<'a> Evaluated<'a> {
             Self::TracesOf(&request.query)
         })
     }
+
+    /// Returns true if a span outside the time range can change whether another span matches.
+    pub(super) fn relates_spans(self) -> bool {
+        match self {
+            Self::Spans => false,
+            Self::TracesOf(query) => !skein_plan::single_spans::finds_single_spans(query),
+            Self::Traces | Self::Columns(_) => true,
+        }
+    }
 }
 
 /// The sources of one query.
