@@ -479,7 +479,7 @@ test("a text finds the spans that contain it, and a stack trace is wide", async 
     await page.getByRole("textbox", { name: "TraceQL" }).fill(text);
     await page.keyboard.press("Enter");
     const edit = page.locator(".ran", { hasText: field }).getByRole("link", { name: "Edit as TraceQL" });
-    assert.ok(new URL(await edit.getAttribute("href"), server).searchParams.get("q").includes(`${field} =~`));
+    assert.ok(new URL(await edit.getAttribute("href"), server).searchParams.get("q").includes(`contains("${text}")`));
     await page.getByRole("status").getByText(`${found} in`).waitFor();
   }
   await page.locator("tbody .cover").click();

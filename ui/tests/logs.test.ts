@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Row } from "../app/ask/api.ts";
 import type { Event } from "../app/ask/otlp.ts";
-import { traceqlOf } from "../app/search/text.ts";
 import { collected } from "../app/trace/events.ts";
 import { analysed } from "../app/trace/loaded.ts";
 import { recordOf } from "../app/trace/logs.ts";
@@ -70,8 +69,4 @@ test("a body with a stack trace is shown as one", () => {
   const events = [event({ "log.body": body }), event({ "log.body": "two\nlines" })];
   const stacks = stacksOf([{ span: { spanId: "", events }, resource: [], scope: {} }]);
   assert.deepEqual(stacks, [{ title: "failed to pay", text: body }]);
-});
-
-test("a text is looked for in log messages", () => {
-  assert.match(traceqlOf("low stock"), /event\.log\.body =~/);
 });

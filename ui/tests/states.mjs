@@ -278,7 +278,7 @@ test("a match among similar siblings opens by itself, also if it is the first", 
 
 test("a message that looks like a query is found as a text, also before the time range", async () => {
   await open(`/ui/search?${AROUND}&q=${encodeURIComponent("order_id=7 not found")}`);
-  await page.getByText("Searched for the text in statusMessage").waitFor();
+  await page.getByText("Found the text in statusMessage").waitFor();
   await page.getByText("1 span in 1 trace").waitFor();
   await open(`/ui/search?q=${encodeURIComponent("not found")}`);
   await page.getByRole("link", { name: /^Show .* – / }).click();

@@ -65,9 +65,12 @@ test("anything else is a text, whatever characters it has", () => {
     "/a/{id}",
   ];
   assert.deepEqual(texts.filter(asQuery), []);
-  assert.equal(traceqlOf('a.b "c"', ["name"]), '{ name =~ "(?i).*a\\\\.b \\"c\\".*" }');
-  assert.equal(traceqlOf('"status = error"', ["name"]), '{ name =~ "(?i).*status = error.*" }');
-  assert.equal(traceqlOf("http://shop/cart", ["span.url.path"]), '{ span.url.path =~ "(?i).*/cart.*" }');
+  assert.equal(traceqlOf('a.b "c"'), '{ contains("a.b \\"c\\"") }');
+  assert.equal(traceqlOf('"status = error"'), '{ contains("status = error") }');
+  assert.match(
+    traceqlOf("http://shop/cart"),
+    /^\{ \(contains\("http:.*\|\| span\.url\.path =~ "\(\?i\)\.\*\/cart\.\*"/,
+  );
 });
 
 test("a series has one colour on all charts, and the top series of each chart have one", () => {

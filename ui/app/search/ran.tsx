@@ -1,21 +1,21 @@
-// Shows the TraceQL that ran for a condition, or the fields that were searched for a text.
+// Shows the TraceQL that ran for a condition, or the fields in which a text was found.
 
 import { usePlace } from "../place.ts";
 import { change, print } from "../url.ts";
 import type { TextSearch } from "./fields.ts";
-import { asQuery, USUAL_FIELDS } from "./text.ts";
+import { asQuery } from "./text.ts";
 
-export function Ran({ typed, query, note, isFound, fields = USUAL_FIELDS }: TextSearch & { typed: string }) {
+export function Ran({ typed, query, isFound, fields = [] }: TextSearch & { typed: string }) {
   const place = usePlace();
   if (typed === query) return null;
   const isText = isFound || !asQuery(typed);
+  const outcome = fields.length > 0 ? `Found the text in ${fields.join(", ")}.` : "Searched all fields for the text.";
   return (
     <p class="ran quiet">
-      {isText ? `Searched for the text in ${fields.join(", ")}.` : "Ran as"}{" "}
+      {isText ? outcome : "Ran as"}{" "}
       <a class={isText ? "link" : ""} href={print(change(place, { q: query }))} title="Edit this TraceQL query">
         {isText ? "Edit as TraceQL" : <code>{query}</code>}
-      </a>{" "}
-      {note}
+      </a>
     </p>
   );
 }

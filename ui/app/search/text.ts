@@ -27,22 +27,6 @@ const HTTP_STATUS_FIELDS = HTTP_STATUS_KEYS.map((key) => `span.${key}`);
 /** Attributes that only events have. */
 const EVENT_KEY = /^(exception\.|log\.(body|severity_number|severity_text)$)/;
 
-/** Where names, errors, log messages, URLs and statements are, by OpenTelemetry's conventions. */
-export const USUAL_FIELDS = [
-  "resource.service.name",
-  "name",
-  "statusMessage",
-  "event.exception.type",
-  "event.exception.message",
-  "event.log.body",
-  "span.error.type",
-  "span.url.full",
-  "span.url.path",
-  "span.http.url",
-  "span.http.target",
-  "span.db.query.text",
-  "span.db.statement",
-];
 /** Server spans record only the path of a URL. */
 const PATH_FIELDS = ["span.url.path", "span.http.target"];
 
@@ -93,17 +77,16 @@ function unquoted(typed: string): string {
   return /^"(.+)"$/s.exec(typed)?.[1] ?? typed;
 }
 
-/** Returns the part of a text that a field must contain. */
-export function soughtIn(field: string, typed: string): string {
-  const sought = unquoted(typed);
-  return (PATH_FIELDS.includes(field) && /^https?:\/\/[^/\s]+(\/[^?#\s]+)$/.exec(sought)?.[1]) || sought;
+/** Returns the TraceQL for anything that is typed. */
+export function traceqlOf(typed: string): string {
+  return asQuery(typed) ?? textQuery(typed);
 }
 
-/** Returns the TraceQL for anything that is typed. A text is looked for in `fields`. */
-export function traceqlOf(typed: string, fields = USUAL_FIELDS): string {
-  return asQuery(typed) ?? textQuery(typed, fields);
-}
-
-export function textQuery(typed: string, fields: string[]): string {
-  return `{ ${fields.map((field) => `${field} =~ ${containing(soughtIn(field, typed))}`).join(" || ")} }`;
+/** Returns the search for a text. A URL also finds the spans that have only its path. */
+export function textQuery(typed: string): string {
+  const text = unquoted(typed);
+  const anywhere = `contains(${quote(text)})`;
+  const path = /^https?:\/\/[^/\s]+(\/[^?#\s]+)$/.exec(text)?.[1];
+  if (!path) return `{ ${anywhere} }`;
+  return `{ (${[anywhere, ...PATH_FIELDS.map((field) => `${field} =~ ${containing(path)}`)].join(" || ")}) }`;
 }

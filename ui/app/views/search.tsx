@@ -1,7 +1,7 @@
 // Search: a query, its matches as points and as a table, and what is different about the selected.
 
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { cost as costOf, problemText, queryName } from "../ask/api.ts";
+import { cost as costOf, queryName } from "../ask/api.ts";
 import { withTerm } from "../ask/traceql.ts";
 import { volume } from "../ask/volume.ts";
 import { useKeys } from "../keys.ts";
@@ -105,10 +105,8 @@ function useSearch(typed: string, within: Range): { search?: TextSearch; tryAsTe
         ? undefined
         : loadMore()
             .then((more) => more.textSearch(typed, within, signal))
-            .catch((error) => ({
-              query: traceqlOf(typed),
-              note: `Other attributes were not checked: ${problemText(error)}`,
-            })),
+            // The table and the plot run the same search, and show its error.
+            .catch(() => ({ query: traceqlOf(typed) })),
     [typed, within, tried === typed],
   );
   const text = state === "done" ? data : undefined;
@@ -173,7 +171,7 @@ function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProp
   const chosen = cols.split(",").filter(Boolean);
   const [different, setDifferent] = useState<string[]>([]);
   const named = [
-    ...attributesOf(query).slice(0, isText ? TEXT_COLUMNS_MAX : undefined),
+    ...(isText ? attributesOf(search.fields?.join(" ") ?? "").slice(0, TEXT_COLUMNS_MAX) : attributesOf(query)),
     ...(isCompared ? different : []),
   ];
   const order = parseOrder(place.params.sort ?? SLOWEST_FIRST);
