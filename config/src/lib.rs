@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`settings`] | the settings and their defaults |
 //! | [`limits`] | `overrides`: the limits of tenants |
-//! | `keep_rules` | the rules of `compaction.keep` |
+//! | [`ingestion_rules`], `keep_rules` | the rules of `ingestion.rules` and `compaction.keep` |
 //! | [`load`](mod@load) | reading the file and the flags |
 //! | `without_file` | the listen addresses of a process without a file |
 //! | `validate` | rules between keys |
@@ -37,6 +37,7 @@ pub mod cluster;
 pub mod envsubst;
 pub mod flags;
 pub mod incomplete;
+pub mod ingestion_rules;
 mod keep_rules;
 mod keyed;
 pub mod limits;

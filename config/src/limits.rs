@@ -12,8 +12,9 @@ use skein_engine::sql::SqlLimits;
 use skein_frontend::settings::QueryLimits;
 use skein_generator::settings::GeneratorOverrides;
 use skein_ingest::limits::{IngestionLimits, REQUEST_BYTES_DEFAULT};
+use skein_intake::rules::Rules;
 
-use super::{keep_rules, user_overrides::UserOverridesSection};
+use super::{ingestion_rules, keep_rules, user_overrides::UserOverridesSection};
 
 /// A smaller `compaction.max_bytes` holds hardly one block, so it is meant in another unit.
 const TENANT_BYTES_MIN: u64 = 64 << 10;
@@ -151,7 +152,7 @@ mod shared {
 }
 
 /// `overrides.defaults.ingestion`.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct IngestionSection {
     /// Uncompressed protobuf bytes per second. 0 means no limit and is the default in Skein.
@@ -169,6 +170,10 @@ pub struct IngestionSection {
     pub tenant_shard_size: u64,
     /// Which log records become events of their spans.
     pub log_events: LogEventsSection,
+    /// What is dropped, hashed or redacted. Unlike the other keys, the rules of an entry are added to
+    /// those of the defaults.
+    #[serde(with = "ingestion_rules")]
+    pub rules: Rules,
 }
 
 /// `overrides.defaults.ingestion.log_events`.
@@ -204,6 +209,7 @@ impl Default for IngestionSection {
             retry_info_enabled: true,
             tenant_shard_size: 0,
             log_events: LogEventsSection::default(),
+            rules: Rules::default(),
         }
     }
 }

@@ -226,6 +226,7 @@ pub const LIMITS: Node = Section(&[
         Section(&[
             ("rate_limit_bytes burst_size_bytes tenant_shard_size", Key(Integer)),
             ("retry_info_enabled", Key(Bool)),
+            ("rules", Key(Free)),
             ("rate_strategy", Key(OneOf(&["local", "global"]))),
             (
                 "log_events",

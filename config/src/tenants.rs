@@ -4,7 +4,7 @@
 //! The file has the form `overrides: {<tenant>: {…}}`. Each entry has the keys of
 //! `overrides.defaults`, or those of Tempo's older flat form. An entry replaces all defaults: a
 //! key that it leaves out has the built-in value. The entry `*` is for all tenants without an
-//! entry.
+//! entry. Only [ingestion rules](TenantLimits::rules) add up.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -14,6 +14,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_compact::{CompactionSettings, grace};
+use skein_intake::rules::Rules;
 
 use super::{
     LimitsSection, keyed, lines,
@@ -57,8 +58,9 @@ impl TenantOverrides {
         if let (Some(written), Some(own)) = (self.written.get(tenant), self.limits.of(tenant)) {
             let tree = |limits: &LimitsSection| serde_yaml_ng::to_value(limits).unwrap_or_default();
             let mut own = own.clone();
-            // This key is always taken from the defaults.
+            // These keys of the defaults always apply.
             own.ingestion.rate_strategy = defaults.ingestion.rate_strategy;
+            own.ingestion.rules.clone_from(&defaults.ingestion.rules);
             add_lost("", &tree(defaults), &tree(&own), written, &mut lost);
         }
         lost
@@ -131,9 +133,22 @@ pub struct TenantLimits(BTreeMap<TenantId, LimitsSection>);
 impl TenantLimits {
     /// Returns the entry of `tenant`, or the entry for all tenants without one.
     pub fn of(&self, tenant: &TenantId) -> Option<&LimitsSection> {
-        self.0.get(tenant).or_else(|| {
-            self.0.iter().find(|(id, _)| id.as_str() == ANY_TENANT).map(|(_, limits)| limits)
-        })
+        self.0.get(tenant).or_else(|| self.of_any_tenant())
+    }
+
+    /// Returns the ingestion rules of `tenant`: those of `defaults`, of the entry `*` and of its own
+    /// entry. They add up, so that an entry for a rate limit cannot switch off a redaction.
+    pub fn rules(&self, tenant: &TenantId, defaults: &LimitsSection) -> Rules {
+        let mut rules = defaults.ingestion.rules.clone();
+        for entry in [self.of_any_tenant(), self.0.get(tenant)].into_iter().flatten() {
+            rules.add(&entry.ingestion.rules);
+        }
+        rules
+    }
+
+    fn of_any_tenant(&self) -> Option<&LimitsSection> {
+        let (id, limits) = self.0.iter().find(|(id, _)| id.as_str() >= ANY_TENANT)?;
+        (id.as_str() == ANY_TENANT).then_some(limits)
     }
 
     /// Returns the entries, sorted by tenant.

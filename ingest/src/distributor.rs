@@ -1,11 +1,11 @@
-//! The first step of the write path after a receiver: applies the rate limit and back-pressure,
-//! counts spans and bytes, and passes the spans to the ingester.
+//! The first step of the write path after a receiver: applies the ingestion rules, the rate limit and
+//! back-pressure, counts spans and bytes, and passes the spans to the ingester.
 //!
 //! Every receiver calls [`Distributor::push`] with an uncompressed request or a checked table. No
 //! span is decoded here.
 //!
 //! Difference from Tempo: attributes are never cut. Tempo's `max_attribute_bytes` shortens long
-//! values silently. Here, acknowledged spans are stored exactly as they were sent.
+//! values silently. Here, only ingestion rules change spans.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,6 +15,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::log_records::Dropped;
+use skein_intake::rules::Rules;
 use skein_spans::{
     payload::Payload,
     sink::{PushSummary, SpanMetrics, TraceSink},
@@ -27,6 +28,7 @@ use crate::{
     limits::{IngestionLimits, LimitsSource, RateLimiter},
     metrics::Metrics,
     receivers::refusals::RefusedRequests,
+    rules,
     span_log::SpanLog,
 };
 
@@ -137,17 +139,8 @@ impl Distributor {
         metrics: SpanMetrics,
     ) -> Result<PushSummary> {
         let began = (self.clock)();
-        let DistributorSettings { log_received, log_discarded, .. } = self.settings;
-        log_received.received(tenant, &payload);
-        let kept = log_discarded.enabled.then(|| payload.clone());
-        let pushed = self.checked_push(tenant, payload, spans, metrics).await;
-        match (&kept, &pushed) {
-            (Some(payload), Err(error)) => log_discarded.refused(tenant, payload, error),
-            (Some(payload), Ok(summary)) if !summary.rejected.is_empty() => {
-                log_discarded.rejected(tenant, payload);
-            }
-            _ => {}
-        }
+        self.metrics.ingress_bytes(tenant).inc_by(payload.bytes() as u64);
+        let pushed = self.push_after_rules(tenant, payload, spans, metrics).await;
         self.metrics
             .push_duration_seconds
             .observe((self.clock)().saturating_sub(began).as_secs_f64());
@@ -175,6 +168,37 @@ impl Distributor {
             .then_some(after)
     }
 
+    /// Returns the current ingestion rules of `tenant`.
+    pub(crate) fn rules(&self, tenant: &TenantId) -> Rules {
+        self.limits.rules(tenant)
+    }
+
+    /// Applies the rules first, so that limits, logs and the sink see only what they leave.
+    async fn push_after_rules(
+        &self,
+        tenant: &TenantId,
+        payload: Payload,
+        spans: u64,
+        metrics: SpanMetrics,
+    ) -> Result<PushSummary> {
+        let (payload, changes) = rules::apply(self.rules(tenant), payload)
+            .await
+            .inspect_err(|_| self.metrics.discarded_spans("undecodable", tenant).inc_by(spans))?;
+        let spans = spans.saturating_sub(changes.dropped_spans());
+        let DistributorSettings { log_received, log_discarded, .. } = self.settings;
+        log_received.received(tenant, &payload);
+        let kept = log_discarded.enabled.then(|| payload.clone());
+        let pushed = self.checked_push(tenant, payload, spans, metrics).await;
+        match (&kept, &pushed) {
+            (Some(payload), Err(error)) => log_discarded.refused(tenant, payload, error),
+            (Some(payload), Ok(summary)) if !summary.rejected.is_empty() => {
+                log_discarded.rejected(tenant, payload);
+            }
+            _ => {}
+        }
+        pushed.inspect(|_| self.metrics.rules.count(tenant, &changes))
+    }
+
     async fn checked_push(
         &self,
         tenant: &TenantId,
@@ -183,7 +207,6 @@ impl Distributor {
         span_metrics: SpanMetrics,
     ) -> Result<PushSummary> {
         let bytes = payload.bytes() as u64;
-        self.metrics.ingress_bytes(tenant).inc_by(bytes);
         if spans == 0 {
             return Ok(PushSummary::default());
         }
@@ -218,6 +241,7 @@ impl Distributor {
         if !encoded.is_empty() {
             let (payload, limits) = (Payload::of_logs(&encoded), self.limits.ingestion(tenant));
             drop(encoded);
+            let (payload, changes) = rules::apply(self.rules(tenant), payload).await?;
             let (bytes, half) = (payload.bytes() as u64, self.settings.inflight_bytes_max / 2);
             let permits = bytes.clamp(1, (half / 2).clamp(1, u32::MAX as usize) as u64) as u32;
             let room = self.room.clone().try_acquire_many_owned(permits).ok();
@@ -230,6 +254,7 @@ impl Distributor {
                 return Err(rate_limited(tenant, &limits, bytes));
             }
             self.store(tenant, payload, SpanMetrics::Skip, room).await?;
+            self.metrics.rules.count(tenant, &changes);
         }
         self.metrics.log_records_received(tenant).inc_by(records);
         let metrics = &self.metrics.log_records;

@@ -7,6 +7,7 @@
 //! | | [`foreign`] | converts spans of other formats to OTLP |
 //! | | [`otel_arrow`] | joins the tables of OTel-Arrow |
 //! | 2 | [`distributor`] | rate limit, back-pressure and counters |
+//! | | `rules` | applies the tenant's ingestion rules, before anything else sees the spans |
 //! | | [`span_log`] | one line per received or discarded span, if the operator asks for it |
 //! | 3 | [`erasure_filter`] | discards the spans of deleted traces, and masks those of masked ones |
 //! | | [`ingester`] | checks and logs a request, then adds it to the live spans |
@@ -47,6 +48,7 @@ pub mod metrics;
 pub mod otel_arrow;
 pub mod receivers;
 pub mod replay;
+mod rules;
 pub mod segments;
 pub mod shard_sizes;
 pub mod span_log;

@@ -5,6 +5,7 @@ use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
 use skein_base::tenant::TenantId;
+use skein_intake::rules::Rules;
 
 /// The default size limit of an OTLP request, and the default burst. A collector with a backlog
 /// merges 8,192 spans or more into a batch, and drops the batch if it is rejected for its size.
@@ -66,12 +67,19 @@ impl IngestionLimits {
 pub trait LimitsSource: Send + Sync + 'static {
     /// Returns the current limits of `tenant`.
     fn ingestion(&self, tenant: &TenantId) -> IngestionLimits;
+
+    /// Returns the current ingestion rules of `tenant`.
+    fn rules(&self, tenant: &TenantId) -> Rules;
 }
 
 /// Uses the same limits for all tenants.
 impl LimitsSource for IngestionLimits {
     fn ingestion(&self, _tenant: &TenantId) -> IngestionLimits {
         *self
+    }
+
+    fn rules(&self, _tenant: &TenantId) -> Rules {
+        Rules::default()
     }
 }
 

@@ -10,7 +10,7 @@ use skein_base::{
 };
 use skein_catalog::log_records::LogRecordMetrics;
 
-use crate::receivers::refusals::RefusedRequests;
+use crate::{receivers::refusals::RefusedRequests, rules::RuleMetrics};
 
 /// The label value that the tenants beyond the limit share. Tempo uses the same word.
 const TENANT_OVERFLOW: &str = "__overflow__";
@@ -38,6 +38,7 @@ pub struct Metrics {
     /// What has become of log records.
     pub log_records: LogRecordMetrics,
     pub(crate) refused_requests: RefusedRequests,
+    pub(crate) rules: RuleMetrics,
     /// `tempo_distributor_traces_per_batch`.
     pub traces_per_batch: Histogram,
     /// `tempo_distributor_push_duration_seconds`.
@@ -91,6 +92,7 @@ impl Metrics {
             )?,
             log_records: LogRecordMetrics::new(registry, "ingestion")?,
             refused_requests: RefusedRequests::new(registry)?,
+            rules: RuleMetrics::new(registry)?,
             traces_per_batch: registry.histogram(
                 "tempo_distributor_traces_per_batch",
                 "Distinct traces per request",

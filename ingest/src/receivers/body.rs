@@ -191,7 +191,7 @@ impl Compressed {
 
 /// Runs `work` on a request of this size, on another thread if it is large. Errors: those of `work`;
 /// `Internal` if it panics.
-pub(super) async fn decode<T: Send + 'static>(
+pub(crate) async fn decode<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

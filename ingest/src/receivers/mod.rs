@@ -31,7 +31,7 @@
 
 mod accepted;
 pub mod all;
-mod body;
+pub(crate) mod body;
 pub mod cors;
 pub mod count;
 pub mod encoding;
@@ -188,7 +188,12 @@ impl Receiver {
         let tenant = tenant::select(self.multitenancy_enabled, headers)?;
         let disabled = || Error::invalid("ingestion.log_events.enabled is not set for this tenant");
         let severity_min = self.distributor.log_severity_min(&tenant).ok_or_else(disabled)?;
-        let events = body::decode(request.len(), move || logs::convert(&request, severity_min));
+        let rules = self.distributor.rules(&tenant);
+        let events = body::decode(request.len(), move || {
+            // The conversion reports a malformed request.
+            let kept = rules.without_dropped_resources(&request).ok().flatten();
+            logs::convert(kept.as_deref().unwrap_or(&request), severity_min)
+        });
         let events = events.await?;
         self.reporter(headers, Protocol::of(headers)).log_filtered(&events);
         let pushed = self.distributor.push_logs(&tenant, events).await;
@@ -239,7 +244,8 @@ impl Receiver {
     /// Returns what reports the refusals of a request with these headers.
     fn reporter(&self, headers: &HeaderMap, protocol: Protocol) -> Reporter {
         let tenant = tenant::select(self.multitenancy_enabled, headers).ok();
-        Reporter { refused: self.refused().clone(), tenant, protocol }
+        let has_rules = tenant.as_ref().is_some_and(|it| !self.distributor.rules(it).is_empty());
+        Reporter { refused: self.refused().clone(), tenant, protocol, has_rules }
     }
 
     /// Reports a request that this port does not support, unless it is a probe that has no spans.

@@ -198,6 +198,7 @@ impl<G: Gate> Gate for CountingGate<G> {
                 refused: self.refused.clone(),
                 tenant: tenant::select(self.multitenancy_enabled, &request.headers).ok(),
                 protocol: Protocol::of(&request.headers),
+                has_rules: false,
             };
             match &status {
                 Some(status) => reporter.report(reason, &status.message()),

@@ -26,6 +26,9 @@ pub(super) struct Reporter {
     /// None if the request names no valid tenant.
     pub(super) tenant: Option<TenantId>,
     pub(super) protocol: Protocol,
+    /// True if the tenant has ingestion rules. They cannot be applied to a malformed request, so a cause
+    /// that may quote it is not logged.
+    pub(super) has_rules: bool,
 }
 
 impl Reporter {
@@ -55,7 +58,13 @@ impl Reporter {
     pub(super) fn log(&self, reason: Reason, cause: &dyn Display) {
         let [name, _] = reason.labels();
         if self.is_due(name, WARNING_INTERVAL) {
-            let cause: String = cause.to_string().chars().take(CAUSE_CHARS_MAX).collect();
+            let may_quote = matches!(reason, Reason::Invalid | Reason::Unsupported);
+            let cause: String = if self.has_rules && may_quote {
+                "not logged, because the tenant has ingestion rules; the sender has the error"
+                    .into()
+            } else {
+                cause.to_string().chars().take(CAUSE_CHARS_MAX).collect()
+            };
             tracing::warn!(
                 tenant = self.tenant.as_ref().map(display),
                 reason = name,

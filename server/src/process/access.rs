@@ -81,6 +81,9 @@ const API_NEEDS: &[(&str, Need)] = &[
     // An open deletion shows its query, which names a secret.
     ("/api/deletions", Need::Tenant(Permission::Admin)),
     ("/api/deletions/**", Need::Tenant(Permission::Admin)),
+    // A pattern may name a secret.
+    ("/api/intake/rules", Need::Tenant(Permission::Admin)),
+    ("/api/intake/hash", READ),
     ("/api/overrides", READ),
     ("/api/traces/*/keep", READ),
     ("/api/search", READ),

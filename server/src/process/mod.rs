@@ -24,6 +24,7 @@
 //! | `neighbours` | which ingesters of a cluster have died, and who takes over their logs |
 //! | `not_here` | the query API of a process that answers no queries |
 //! | `ring_pages` | the pages about the members of a cluster |
+//! | `intake` | the pages about ingestion rules and received bytes |
 //! | [`overrides`] | the limits of each tenant |
 //! | [`user_overrides`] | limits that tenants set themselves, and `/api/overrides` |
 //!
@@ -45,6 +46,7 @@ mod disk_space;
 mod erasure;
 mod health;
 mod identity;
+mod intake;
 mod local_files;
 pub mod members;
 pub mod memory;
@@ -259,6 +261,7 @@ async fn serve(
             .await?;
     let api = query_frontend::open(&shared, &storage, querier, tables, process.clone())?;
     let mut pages = generator::pages(&generator, &shared.settings).merge(ruler.pages.clone());
+    pages = pages.merge(intake::pages(&shared));
     if let Some(member) = &member {
         pages = pages.merge(ring_pages::pages(&member.members, &shared.registry)?);
     }

@@ -27,6 +27,7 @@ use skein_config::{
 };
 use skein_generator::{generator::OverridesSource, settings::GeneratorOverrides};
 use skein_ingest::limits::{IngestionLimits, LimitsSource};
+use skein_intake::rules::Rules;
 use tokio::sync::watch;
 
 use super::{ProcessContext, Task, user_overrides::UserOverrides};
@@ -91,6 +92,7 @@ impl Overrides {
     pub fn limits(&self, tenant: &TenantId) -> LimitsSection {
         let mut limits = self.tenants.read().of(tenant).unwrap_or(&self.defaults).clone();
         limits.metrics_generator = self.users.over(tenant, limits.metrics_generator);
+        limits.ingestion.rules = self.rules(tenant);
         limits
     }
 
@@ -174,6 +176,17 @@ impl Overrides {
         }
     }
 
+    fn warn_of_removed_rules(&self, new: &TenantLimits) {
+        for (tenant, before) in self.tenants().iter() {
+            let rules = new.rules(tenant, &self.defaults);
+            for rule in before.ingestion.rules.iter().map(|rule| rule.name()) {
+                if rules.iter().all(|other| other.name() != rule) {
+                    tracing::warn!(%tenant, rule, "an ingestion rule was removed from the overrides file");
+                }
+            }
+        }
+    }
+
     /// Applies new limits. If reading failed, keeps the old ones.
     fn take(&self, read: Result<TenantOverrides>) {
         match read {
@@ -210,6 +223,7 @@ impl Overrides {
         }
         overrides.warnings.iter().for_each(Warning::log);
         self.warn_of_lost_defaults(&overrides);
+        self.warn_of_removed_rules(&overrides.limits);
         tracing::info!(tenants = overrides.limits.len(), "loaded the overrides file");
         self.metrics.show_tenants(&overrides.limits);
         *self.tenants.write() = Arc::new(overrides.limits);
@@ -223,6 +237,10 @@ impl LimitsSource for Overrides {
             Some(distributors) => limits.shared_by(distributors()),
             None => limits,
         }
+    }
+
+    fn rules(&self, tenant: &TenantId) -> Rules {
+        self.tenants.read().rules(tenant, &self.defaults)
     }
 }
 

@@ -101,6 +101,12 @@ impl<'a> Fields<'a> {
         Self { rest: message }
     }
 
+    /// Returns the bytes of the fields that were not read yet.
+    #[inline]
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     #[inline]
     fn varint(&mut self) -> Result<u64, WireError> {
         let (value, length) = read_varint(self.rest)?;

@@ -190,12 +190,12 @@ struct BinaryAnnotation<'a> {
 }
 
 impl<'a> Span<'a> {
-    /// Keeps a kind that Zipkin does not define as a tag, and logs the first one of this process.
+    /// Keeps a kind that Zipkin does not define as a tag, and warns once per process. The warning does
+    /// not quote it, because ingestion rules have not seen it yet.
     fn keep_unknown_kind(&mut self, kind: Cow<'a, str>) {
         static LOGGED: Once = Once::new();
         LOGGED.call_once(|| {
             tracing::warn!(
-                kind = ?&kind[..kind.floor_char_boundary(40)],
                 "a Zipkin span has an unknown kind and is stored as unspecified; send CLIENT, \
                  SERVER, PRODUCER or CONSUMER. The query {{ span.zipkin.kind != nil }} finds such spans"
             );
