@@ -50,7 +50,8 @@ pub enum RowFormat {
     Json,
     /// The same objects, one per line.
     JsonLines,
-    /// CSV by RFC 4180 with a header line. Missing values are empty, and lists are JSON.
+    /// CSV by RFC 4180 with a header line. Missing values are empty, and lists are JSON. Cells with a
+    /// semicolon or a tab are quoted too, because spreadsheets also split at these.
     Csv,
     /// An Arrow IPC stream. Dictionaries stay dictionaries, without repeated values.
     Arrow,
@@ -135,12 +136,7 @@ impl RowWriter {
         match &mut self.form {
             Form::Json(writer) => writer.write(batch),
             Form::JsonLines(writer) => writer.write(batch),
-            Form::Csv { heading, .. } => with_lists_as_text(batch).and_then(|batch| {
-                csv::WriterBuilder::new()
-                    .with_header(take(heading))
-                    .build(self.written.clone())
-                    .write(&batch)
-            }),
+            Form::Csv { heading, .. } => write_csv(batch, take(heading), &self.written),
             Form::Arrow(writing) => {
                 writing.1.of(batch.clone()).and_then(|batch| writing.0.write(&batch))
             }
@@ -156,10 +152,9 @@ impl RowWriter {
             Form::Json(mut writer) => writer.finish(),
             Form::JsonLines(mut writer) => writer.finish(),
             // Without any rows the header line was not written yet.
-            Form::Csv { heading: true, schema } => csv::WriterBuilder::new()
-                .with_header(true)
-                .build(self.written.clone())
-                .write(&with_lists_as_text(&RecordBatch::new_empty(schema))?),
+            Form::Csv { heading: true, schema } => {
+                write_csv(&RecordBatch::new_empty(schema), true, &self.written)
+            }
             Form::Csv { .. } => Ok(()),
             Form::Arrow(mut writing) => writing.0.finish(),
             Form::Parquet(writer) => writer.close().map(drop).map_err(ArrowError::from),
@@ -167,6 +162,36 @@ impl RowWriter {
         .map_err(unwritable)?;
         Ok(self.written.take())
     }
+}
+
+fn write_csv(
+    batch: &RecordBatch,
+    has_header: bool,
+    out: &Written,
+) -> std::result::Result<(), ArrowError> {
+    let mut lines: Vec<u8> = Vec::new();
+    let batch = with_lists_as_text(batch)?;
+    csv::WriterBuilder::new().with_header(has_header).build(&mut lines).write(&batch)?;
+    let mut out = out.0.lock();
+    let mut is_quoted = false;
+    let mut start = 0;
+    for (at, &byte) in lines.iter().enumerate() {
+        is_quoted ^= byte == b'"';
+        if is_quoted || !matches!(byte, b',' | b'\n') {
+            continue;
+        }
+        // Arrow's writer has quoted every cell that has a quote.
+        let cell = &lines[start..at];
+        let needs_quotes =
+            !cell.starts_with(b"\"") && cell.iter().any(|&it| matches!(it, b';' | b'\t'));
+        let quote = needs_quotes.then_some(b'"');
+        out.extend(quote);
+        out.extend_from_slice(cell);
+        out.extend(quote);
+        out.push(byte);
+        start = at + 1;
+    }
+    Ok(())
 }
 
 fn unwritable(error: ArrowError) -> Error {
