@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{labels::Labels, rule::Rule};
+use crate::{labels::Labels, rule::Rule, template::exponent_text};
 
 /// An alert that is pending or firing. Its labels identify it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -38,6 +38,9 @@ pub struct Alert {
     pub downtime: u32,
     /// The evaluation in which it began to fire. None while it is pending.
     pub fired_at: Option<u32>,
+    /// Its value in that evaluation, in the form of Prometheus.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fired_value: Option<String>,
     /// The first of the evaluations in a row from which it was absent.
     pub absent_since: Option<u32>,
     /// A trace that shows it.
@@ -109,14 +112,19 @@ pub(crate) fn step(
         if let Some(earlier) = before.remove(&alert.labels) {
             (alert.active_at, alert.downtime) = (earlier.active_at, earlier.downtime);
             alert.fired_at = earlier.fired_at;
+            alert.fired_value.clone_from(&earlier.fired_value);
             alert.searched_at = earlier.searched_at;
             alert.trace_id = alert.trace_id.take().or_else(|| earlier.trace_id.clone());
         }
         if has_waited(alert) {
-            alert.fired_at.get_or_insert(time);
+            if alert.fired_at.is_none() {
+                alert.fired_at = Some(time);
+                alert.fired_value = Some(exponent_text(alert.value));
+            }
         } else if alert.fired_at.is_some() {
             ended.push(alert.clone());
             alert.fired_at = None;
+            alert.fired_value = None;
         }
     }
     let mut step = Step { alerts: appearing, ended };

@@ -238,6 +238,10 @@ struct ListedAlert<'a> {
     state: &'static str,
     active_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    fired_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fired_value: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     keep_firing_since: Option<String>,
     value: String,
     #[serde(rename = "generatorURL")]
@@ -255,6 +259,8 @@ fn write_alert(body: &mut ResponseBody, alert: &Alert) -> Result<()> {
         annotations: relabelled.as_ref().unwrap_or(&alert.annotations),
         state: alert.state(),
         active_at: time::text(alert.active_at),
+        fired_at: alert.fired_at.map(time::text),
+        fired_value: alert.fired_value.as_deref(),
         keep_firing_since: alert.absent_since.map(time::text),
         value: exponent_text(alert.value),
         generator_url: &alert.generator_url,
