@@ -119,7 +119,9 @@ pub(super) fn render(resource_spans: &[ResourceSpans], context: &Context, style:
             let direction = if *nanos > 0 { "ahead" } else { "behind" };
             format!("adjusted for clock skew: {} is {offset} {direction}", table::clean(service))
         });
-    for fact in context.models.total().iter().chain(&context.links.lines).chain(&skewed) {
+    let missing = missing_parents(&nodes);
+    let tokens = context.models.total();
+    for fact in missing.iter().chain(&tokens).chain(&context.links.lines).chain(&skewed) {
         for line in in_lines(fact, style.screen.width) {
             let _ = writeln!(out, "{line}");
         }
@@ -129,7 +131,11 @@ pub(super) fn render(resource_spans: &[ResourceSpans], context: &Context, style:
     for at in &shown {
         picture.line(&mut out, &lines, *at);
     }
-    out.push_str(&causes(&nodes, style.screen));
+    // The time of a missing span counts as the self time of the span above it.
+    let has_gap = missing.is_some() && nodes.iter().filter(|it| it.parent.is_none()).count() > 1;
+    if !has_gap {
+        out.push_str(&causes(&nodes, style.screen));
+    }
     let mut notes = picture.legend(&lines, &shown);
     if shown.len() < lines.len() {
         notes.push(left_out(&nodes, &lines, &shown, style.detail));
@@ -142,12 +148,27 @@ pub(super) fn render(resource_spans: &[ResourceSpans], context: &Context, style:
     }
     let requests = nodes.iter().filter(|node| node.span.kind == SpanKind::Server as i32);
     let unexplained: u64 = requests.map(|node| node.critical_nanos).sum();
-    if unexplained >= LONG_REQUEST_NANOS.max((end - start) / 3 * 2) {
+    if !has_gap && unexplained >= LONG_REQUEST_NANOS.max((end - start) / 3 * 2) {
         for line in in_lines(NO_CALLS, style.screen.width) {
             let _ = writeln!(out, "{}", style.screen.dim(&line));
         }
     }
     out
+}
+
+/// Returns a note if the trace lacks the parent of a span.
+fn missing_parents(nodes: &[Node<'_>]) -> Option<String> {
+    let mut orphans = nodes.iter().filter(|node| node.is_orphan());
+    let first = orphans.next()?;
+    let more = match orphans.count() {
+        0 => String::new(),
+        others => format!(" and of {}", table::count(others as u64, "more span")),
+    };
+    Some(format!(
+        "incomplete trace: the parent of {} · {}{more} has not arrived, or was not recorded",
+        table::clean(first.service),
+        table::clean(&first.span.name),
+    ))
 }
 
 /// A request of this length has usually called something.

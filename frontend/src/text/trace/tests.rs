@@ -57,11 +57,12 @@ fn shown(trace: &[ResourceSpans], style: Style) -> Vec<String> {
     render(trace, style).lines().map(str::to_owned).collect()
 }
 
-/// Returns the names from the lines that show spans. These lines begin after a heading of four
-/// lines, and end before the first empty line.
+/// Returns the names from the lines that show spans. These lines begin after the first empty line
+/// and the heading of the columns, and end before the next empty line.
 fn names(trace: &[ResourceSpans], detail: Detail) -> Vec<String> {
     let lines = shown(trace, terminal(120, detail));
-    let spans = lines[4..].iter().take_while(|line| !line.is_empty());
+    let spans = lines.iter().skip_while(|line| !line.is_empty()).skip(2);
+    let spans = spans.take_while(|line| !line.is_empty());
     // The name comes after two columns of times, which take 21 characters with all gaps, and after
     // the bar, which takes 24.
     spans.map(|line| line.chars().skip(21 + 24).collect()).collect()
@@ -192,6 +193,7 @@ fn broken_trees_are_shown_whole() {
         ],
     )];
     assert_eq!(names(&trace, Detail::EachSpan).len(), 6);
+    assert!(shown(&trace, terminal(120, Detail::EachSpan))[2].starts_with("incomplete trace"));
     assert_eq!(render(&[], terminal(80, Detail::Summary)), "no spans\n");
 }
 

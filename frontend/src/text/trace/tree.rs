@@ -44,6 +44,11 @@ impl Node<'_> {
         duration_of(self.span).unwrap_or(0)
     }
 
+    /// Returns true if it has a parent that is not in the trace.
+    pub(super) fn is_orphan(&self) -> bool {
+        self.parent.is_none() && self.span.parent_span_id.iter().any(|&byte| byte != 0)
+    }
+
     /// Returns true if its status is error.
     pub(super) fn is_error(&self) -> bool {
         self.span.status.as_ref().is_some_and(|status| status.code == StatusCode::Error as i32)
