@@ -31,6 +31,7 @@
 //! | `keeping`, `deletions` | store which traces are kept longer, and which are deleted or masked |
 //! | `diff` | compares two traces |
 //! | [`advice`] | why a query has no result |
+//! | `rewriting` | derives searches from a query, for the links of the web UI |
 //! | [`text`] | traces, incidents and differences as text, for the command line and MCP |
 //! | `mcp` | tools and documentation for language models |
 //! | `jsonpb`, `llm` | answers as JSON |
@@ -60,6 +61,7 @@ mod ports;
 mod progress;
 mod queue;
 mod readers;
+mod rewriting;
 mod service;
 pub mod settings;
 mod tag_names;

@@ -93,6 +93,7 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/api/queries/{name}", "/api/queries/a", Permission("read")),
     ("/api/tail", "/api/tail?q=", Permission("read")),
     ("/api/traceql", "/api/traceql?q={}", Permission("read")),
+    ("/api/traceql/rewrite", "/api/traceql/rewrite?q={}", Permission("read")),
     ("/api/mcp", "/api/mcp", Permission("read")),
     ("/prometheus/api/v1/rules", "/prometheus/api/v1/rules", Permission("read")),
     ("/prometheus/api/v1/alerts", "/prometheus/api/v1/alerts", Permission("read")),

@@ -10,6 +10,7 @@
 //! | [`memory`] | reservations of memory, reused buffers |
 //! | [`allocator`] | how much freed memory the process keeps |
 //! | [`cache`] | a cache in memory that counts hits, misses and evictions |
+//! | [`messages`] | error messages without their ids |
 //! | [`metrics`] | makes and registers the metrics of the process |
 //! | [`pattern`] | compiles regular expressions within bounded memory |
 //! | [`secret_url`] | URLs that never print their credentials |
@@ -26,6 +27,7 @@ pub mod conventions;
 pub mod determinism;
 pub mod error;
 pub mod memory;
+pub mod messages;
 pub mod metrics;
 pub mod pattern;
 pub mod secret_url;

@@ -1,5 +1,7 @@
 //! Figures and TraceQL as text.
 
+pub(crate) use skein_traceql::{escaped, quoted};
+
 use crate::names;
 
 /// Writes a duration with two or three digits.
@@ -25,12 +27,6 @@ pub(crate) fn number(value: f64) -> String {
     format!("{value:.decimals$}").trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Writes a string of TraceQL.
-pub(crate) fn quoted(text: &str) -> String {
-    let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
-    format!("\"{}\"", escaped.replace('\n', "\\n").replace('\r', "\\r"))
-}
-
 /// Writes the condition for the spans of an operation. An empty name stands for all of the service.
 pub fn operation_condition(service: &str, name: &str) -> String {
     let service = format!("resource.service.name = {}", quoted(service));
@@ -45,16 +41,4 @@ pub(crate) fn duration_condition(seconds: f64) -> String {
         micros if micros % 1000 == 0 => format!("duration >= {}ms", micros / 1000),
         micros => format!("duration >= {micros}us"),
     }
-}
-
-/// Returns a regular expression that matches `text`.
-pub(crate) fn escaped(text: &str) -> String {
-    let mut pattern = String::new();
-    for character in text.chars() {
-        if r"\.+*?()|[]{}^$".contains(character) {
-            pattern.push('\\');
-        }
-        pattern.push(character);
-    }
-    pattern
 }

@@ -13,6 +13,7 @@
 //! | `validate` | checks types, patterns and limits |
 //! | [`ast`] | the tree |
 //! | `visit`, `print` | finds the fields of a tree; prints it as TraceQL |
+//! | `narrowing`, `readable` | derives searches from a query; prints them for people |
 //! | `pattern` | regular expressions |
 //! | `ids` | the spelling of ids |
 //! | `lenient` | incomplete filters, for the tag endpoints |
@@ -32,10 +33,12 @@ mod fold;
 mod ids;
 mod lenient;
 mod lexer;
+mod narrowing;
 mod number_patterns;
 mod parser;
 mod pattern;
 mod print;
+mod readable;
 mod span_filter;
 mod synonyms;
 mod units;
@@ -57,6 +60,7 @@ pub use lenient::{condition_groups, tag_filter, values_filter};
 pub use number_patterns::NumberPattern;
 pub use pattern::{alternatives, compile_and_measure, compile_pattern, translate_pattern};
 pub use print::GoDuration;
+pub use readable::{escaped, quoted};
 use skein_base::error::Result;
 pub use span_filter::parse_span_filter;
 pub use units::durations_without_unit;

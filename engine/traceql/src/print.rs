@@ -82,7 +82,7 @@ impl Display for Stage {
 
 /// Returns true if `spansets` contains a pipeline in parentheses. In this case every operand needs
 /// parentheses.
-fn holds_pipeline(spansets: &SpansetExpr) -> bool {
+pub(super) fn holds_pipeline(spansets: &SpansetExpr) -> bool {
     match spansets {
         SpansetExpr::Filter(_) => false,
         SpansetExpr::Pipeline(_) => true,

@@ -22,6 +22,7 @@ mod params;
 mod paths;
 mod process;
 mod queries;
+mod rewriting;
 mod rings;
 mod search;
 mod sql;
@@ -96,6 +97,10 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
         )
         .route(&api("/api/advice"), any(advice::advice).layer(takes(advice::PARAMETERS)))
         .route(&api("/api/traceql"), any(traceql::check).layer(takes(traceql::PARAMETERS)))
+        .route(
+            &api("/api/traceql/rewrite"),
+            any(rewriting::rewrite).layer(takes(rewriting::PARAMETERS)),
+        )
         .route(&api("/api/queries/{name}"), get(queries::progress).layer(takes_in_url(&[])))
         .layer(counted())
         .layer(off_network())

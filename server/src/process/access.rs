@@ -96,6 +96,7 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/changes", READ),
     ("/api/differences", READ),
     ("/api/traceql", READ),
+    ("/api/traceql/rewrite", READ),
     ("/api/sql", READ),
     ("/api/queries/*", READ),
     ("/api/tail", READ),

@@ -1,0 +1,28 @@
+//! `/api/traceql/rewrite`: derives other queries from a query, so that no client edits its text. No
+//! span is read.
+
+use std::sync::Arc;
+
+use axum::{extract::State, response::Response};
+
+use super::{HttpError, format, params::Params};
+use crate::{Frontend, rewriting};
+
+pub(super) const PARAMETERS: &[&str] = &["q", "query", "where", "related", "then"];
+
+pub(super) async fn rewrite(
+    State(frontend): State<Arc<Frontend>>,
+    params: Params,
+) -> Result<Response, HttpError> {
+    let request = rewriting::Request {
+        query: params.query().unwrap_or("{ }"),
+        terms: params.get("where"),
+        related_terms: params.get("related"),
+        function: params.get("then"),
+    };
+    let texts = [Some(request.query), request.terms, request.related_terms, request.function];
+    for text in texts.into_iter().flatten() {
+        frontend.check_query_size(text)?;
+    }
+    Ok(format::serialized(&frontend, format::JSON, &rewriting::rewrite(&request)?)?)
+}
