@@ -32,7 +32,7 @@
 //! | `report`, `chart` | callers, evidence and examples of an incident |
 //! | `concurrent` | keeps the evidence of concurrent incidents apart |
 //! | `ranking`, `keys` | the ranking of differences; what the name of an attribute means for it |
-//! | `selection` | the two sides of [`differences`] |
+//! | `selection`, `alike` | the two sides of [`differences`]; which of their traces are comparable |
 //! | `statistics`, `text` | formulas; figures and TraceQL as text |
 //!
 //! Invariant CH-1: the answer does not depend on the order of the spans. Ties are broken by ids and
@@ -42,6 +42,7 @@
 //!
 //! Invariant CH-3: the newest seconds are incomplete. They may start an incident, but never end one.
 
+mod alike;
 mod analysis;
 mod answers;
 mod chart;

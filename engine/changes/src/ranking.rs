@@ -7,6 +7,7 @@ use hashbrown::{HashMap, HashSet};
 use skein_traceql::{FieldRef, Intrinsic, Query, Static};
 
 use crate::{
+    alike::{Alike, ServiceKey},
     answers::{Difference, Group, KeyValue},
     forest::Forest,
     keys, names,
@@ -16,7 +17,7 @@ use crate::{
 };
 
 /// Smaller differences explain nothing, however sure they are.
-const SCORE_MIN: f64 = 0.02;
+pub(crate) const SCORE_MIN: f64 = 0.02;
 
 /// Up to this many different numbers, such as statuses, are compared only as values.
 const FEW_NUMBERS: usize = 6;
@@ -58,7 +59,7 @@ enum Fact {
 type Place = (Group, u32);
 
 /// Places of traces in the comparison, in order. The selected traces come first.
-type Traces = Vec<u32>;
+pub(crate) type Traces = Vec<u32>;
 
 /// The value of a numeric attribute, and the traces that have it.
 type Number<'a> = (f64, AttributeId, &'a Traces);
@@ -72,14 +73,24 @@ struct Entry {
 
 /// Returns the differences, those in `Common` first. The fields of `own` are left out.
 pub(crate) fn rank(comparison: &Comparison<'_>, own: Option<&Query>) -> Vec<Difference> {
+    ranked(comparison, own, false)
+}
+
+/// Works like [`rank`] for traces of different kinds of requests, and also reports absent keys.
+pub(crate) fn rank_alike(comparison: &Comparison<'_>, own: &Query) -> Vec<Difference> {
+    ranked(comparison, Some(own), true)
+}
+
+fn ranked(comparison: &Comparison<'_>, own: Option<&Query>, is_mixed: bool) -> Vec<Difference> {
     let forest = comparison.forest;
     let same_trace = |a: &usize, b: &usize| forest.nodes[*a].trace == forest.nodes[*b].trace;
     let mut sides: Vec<&[usize]> = comparison.selected.chunk_by(same_trace).collect();
     let selected = sides.len();
     sides.extend(comparison.others.chunk_by(same_trace));
     let services = comparison.selected.iter().map(|&node| forest.service(node)).collect();
-    let mut ranking =
-        Ranking { forest, selected, others: sides.len() - selected, own: Vec::new(), services };
+    let alike = is_mixed.then(|| Alike::new(comparison, &sides, selected));
+    let others = sides.len() - selected;
+    let mut ranking = Ranking { forest, selected, others, own: Vec::new(), services, alike };
     if ranking.selected == 0 || ranking.others == 0 {
         return Vec::new();
     }
@@ -89,6 +100,7 @@ pub(crate) fn rank(comparison: &Comparison<'_>, own: Option<&Query>) -> Vec<Diff
     let facts = collect(comparison, &sides);
     let mut entries = ranking.values(&facts);
     entries.extend(ranking.ranges(&facts));
+    entries.extend(ranking.absences());
     fold(entries, comparison.preferred)
 }
 
@@ -169,6 +181,7 @@ struct Ranking<'a> {
     own: Vec<&'a FieldRef>,
     /// The services of the selected spans.
     services: HashSet<&'a str>,
+    alike: Option<Alike>,
 }
 
 impl Ranking<'_> {
@@ -183,6 +196,28 @@ impl Ranking<'_> {
         (score >= SCORE_MIN).then_some((hits, score))
     }
 
+    fn stands_out(&self, group: Group, key: ServiceKey, traces: &[u32]) -> bool {
+        group != Group::Common || self.alike.as_ref().is_none_or(|it| it.stands_out(key, traces))
+    }
+
+    /// Returns the keys that the selected traces lack more often.
+    fn absences(&self) -> Vec<Entry> {
+        let spans = self.forest.spans;
+        let mut entries = Vec::new();
+        for ((service, key), id, traces) in self.alike.iter().flat_map(Alike::absences) {
+            // A failed call has no status code, which is a symptom.
+            if !keys::is_outcome(spans.key(id)) && !spans.incomplete.contains(&key) {
+                let field = keys::field(spans.key(id));
+                let value = "nil".to_owned();
+                let entry =
+                    self.entry(Group::Common, Some(service), &field, value, "= nil", traces);
+                // A value that the same traces have says more.
+                entries.extend(entry.map(|it| Entry { obscurity: it.obscurity + 6, ..it }));
+            }
+        }
+        entries
+    }
+
     fn values(&self, facts: &HashMap<(Place, Fact), Traces>) -> Vec<Entry> {
         let mut services: HashMap<(Group, Fact), Vec<(u32, &Traces)>> = HashMap::new();
         for (&((group, service), fact), traces) in facts {
@@ -190,6 +225,12 @@ impl Ranking<'_> {
         }
         let mut entries = Vec::new();
         for ((group, fact), services) in services {
+            if let Fact::Attribute(id) = fact {
+                let key = self.forest.spans.stored_key(id);
+                if !services.iter().any(|it| self.stands_out(group, (it.0, key), it.1)) {
+                    continue;
+                }
+            }
             let mut options: Vec<(Option<u32>, Traces)> = Vec::new();
             if services.len() > 1 {
                 let mut all: Traces = services.iter().flat_map(|it| it.1).copied().collect();
@@ -252,7 +293,7 @@ impl Ranking<'_> {
             keys.entry((place, spans.stored_key(id))).or_default().push((number, id, traces));
         }
         let mut entries = Vec::new();
-        for (((group, service), _), numbers) in keys {
+        for (((group, service), key), numbers) in keys {
             let field = keys::field(spans.key(numbers[0].1));
             if numbers.len() <= FEW_NUMBERS || !keys::is_amount(&field) {
                 continue;
@@ -267,6 +308,9 @@ impl Ranking<'_> {
                     let mut traces: Traces = within.map(|(_, trace)| trace).collect();
                     traces.sort_unstable();
                     traces.dedup();
+                    if !self.stands_out(group, (service, key), &traces) {
+                        continue;
+                    }
                     let test = format!("{operator} {}", literal(limit * sign));
                     options.extend(self.entry(
                         group,

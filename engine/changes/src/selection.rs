@@ -62,7 +62,7 @@ pub fn differences(
         within_traces: false,
     };
 
-    let mut ranked = ranking::rank(&comparison, Some(query));
+    let mut ranked = ranking::rank_alike(&comparison, query);
     for found in within_traces(&comparison, query) {
         let is_listed = |it: &Difference| {
             it.condition == found.condition
