@@ -98,6 +98,21 @@ pub const TARGET: [(&str, TargetForm); 10] = [
     (DATABASE_SYSTEM[1], TargetForm::Database),
 ];
 
+/// Returns the attributes that name the peer of a client span, in the order of precedence. Without a
+/// host name, two servers of one database system still differ in their socket or their database.
+pub fn peer_keys() -> impl Iterator<Item = (&'static str, TargetForm)> {
+    let details = [
+        SOCKET_ADDRESS[0],
+        DATABASE_NAME[0],
+        DATABASE_NAME[1],
+        SOCKET_ADDRESS[1],
+        SOCKET_ADDRESS[2],
+    ];
+    let hosts = TARGET.into_iter().filter(|it| it.1 != TargetForm::Database);
+    let systems = TARGET.into_iter().filter(|it| it.1 == TargetForm::Database);
+    hosts.chain(details.map(|it| (it, TargetForm::Host))).chain(systems)
+}
+
 /// The names that one attribute has had.
 const SYNONYMS: &[&[&str]] = &[
     &CALLED_SERVICE,

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hashbrown::HashMap;
 use skein_base::conventions::{
-    DATABASE_NAME, DATABASE_SYSTEM, MESSAGING_SYSTEM, RPC_SERVICE, SOCKET_ADDRESS, TARGET,
-    TargetForm, split_port, split_url,
+    MESSAGING_SYSTEM, RPC_SERVICE, TargetForm, peer_keys, split_port, split_url,
 };
 use skein_traceql::Kind;
 
@@ -32,23 +31,7 @@ pub(crate) struct Target<'a> {
 
 /// Returns the span attributes that name a target, in the order of precedence.
 pub(crate) fn naming_keys() -> impl Iterator<Item = (&'static str, TargetForm)> {
-    // The service graph knows such a target only by its system, if at all. Two servers of one system
-    // must stay two origins.
-    let details = [
-        SOCKET_ADDRESS[0],
-        DATABASE_NAME[0],
-        DATABASE_NAME[1],
-        SOCKET_ADDRESS[1],
-        SOCKET_ADDRESS[2],
-    ];
-    let (hosts, systems) = TARGET.split_at(TARGET.len() - DATABASE_SYSTEM.len());
-    hosts
-        .iter()
-        .copied()
-        .chain(details.map(|it| (it, TargetForm::Host)))
-        .chain(systems.iter().copied())
-        .chain(RPC_SERVICE)
-        .chain(MESSAGING_SYSTEM.map(|it| (it, TargetForm::Host)))
+    peer_keys().chain(RPC_SERVICE).chain(MESSAGING_SYSTEM.map(|it| (it, TargetForm::Host)))
 }
 
 /// Returns the precedence and the form of an attribute that names a target, and the name.

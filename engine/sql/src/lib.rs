@@ -26,6 +26,7 @@
 //! | `link_forecast` | tells a scan which spans its links will name |
 //! | `link_targets` | resolves links with the row groups that a scan reads anyway |
 //! | `peer_calls` | calls to databases and external hosts |
+//! | `dependencies` | the peers and searches of `dependency_graph()` |
 //! | `call_tables`, `call_rows` | counts of calls from rollups; calls as batches |
 //! | `span_estimate` | the number of spans in a time range |
 //! | `counting` | the counts of views, with and without weights |
@@ -77,6 +78,7 @@ pub mod calls;
 pub mod columns;
 mod counting;
 mod deadline;
+mod dependencies;
 mod dialect;
 pub mod distinct;
 mod distinct_counts;

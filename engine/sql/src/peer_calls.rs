@@ -1,4 +1,4 @@
-//! Finds the calls of `dependency_graph()` that go to databases and external hosts.
+//! Finds the client spans of `dependency_graph()`. The `server` of each is the text of its address.
 
 use arrow::{buffer::BooleanBuffer, record_batch::RecordBatch};
 use skein_base::{

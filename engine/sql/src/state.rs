@@ -12,6 +12,7 @@ use datafusion::{
 use skein_base::{error::Result, memory::Pool, tenant::TenantId};
 
 use super::{
+    dependencies::edge_function,
     dialect::{self, Corrections},
     distinct_counts::DistinctCounts,
     distinct_strings,
@@ -122,5 +123,6 @@ pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> Ses
     let memory = Arc::new(OnceLock::from(pool));
     let mut builder = sandbox_functions(with_own_functions(builder), &memory);
     builder.scalar_functions().get_or_insert_default().push(Arc::new(short_operand()));
+    builder.window_functions().get_or_insert_default().push(Arc::new(edge_function()));
     builder
 }

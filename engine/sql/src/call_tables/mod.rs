@@ -63,7 +63,7 @@ impl CallTableScan {
         let connections = match scan.rows {
             SpanRows::Calls => Connection::Request.bit() | Connection::Message.bit() | of_links,
             SpanRows::LinkedCalls => of_links,
-            SpanRows::PeerCalls => Connection::Database.bit() | Connection::Host.bit(),
+            SpanRows::PeerCalls => Connection::PEERS,
             _ => return None,
         };
         let fits = scan.pipeline.as_ref().is_none_or(|it| it.stages == [Stage::ALL_SPANS])

@@ -10,6 +10,7 @@ mod trace;
 mod traceql;
 mod traceql_metrics;
 mod traces;
+mod without_ids;
 
 use std::sync::Arc;
 
@@ -19,7 +20,10 @@ use datafusion::{
     logical_expr::{AggregateUDF, ScalarUDF},
 };
 
-pub(super) use self::attr::{AttrCall, calls_as_columns};
+pub(super) use self::{
+    attr::{AttrCall, calls_as_columns},
+    service_graph::QUANTILES,
+};
 use super::{columns::SqlColumn, session::SessionParts, table::exact_spans_max};
 
 /// The names of the table functions.
@@ -36,19 +40,20 @@ pub(crate) const TABLE_FUNCTIONS: [&str; 9] = [
 ];
 
 /// Returns `percentile_sketch()`.
-fn sketch_function() -> AggregateUDF {
+pub(super) fn sketch_function() -> AggregateUDF {
     AggregateUDF::new_from_impl(percentile_sketch::PercentileSketch::new())
 }
 
 /// Returns `sketch_percentile()`.
-fn percentile_function() -> ScalarUDF {
+pub(super) fn percentile_function() -> ScalarUDF {
     ScalarUDF::new_from_impl(sketch_percentile::SketchPercentile::new())
 }
 
-/// Adds `attr()` and the functions that make and read sketches to a session.
+/// Adds `attr()`, `without_ids()` and the functions that make and read sketches to a session.
 pub(super) fn with_scalars_and_aggregates(mut builder: SessionStateBuilder) -> SessionStateBuilder {
     builder.aggregate_functions().get_or_insert_default().push(Arc::new(sketch_function()));
-    let scalars = attr::functions().into_iter().chain([percentile_function()]);
+    let without_ids = ScalarUDF::new_from_impl(without_ids::WithoutIds::new());
+    let scalars = attr::functions().into_iter().chain([percentile_function(), without_ids]);
     builder.scalar_functions().get_or_insert_default().extend(scalars.map(Arc::new));
     builder
 }

@@ -16,11 +16,14 @@ use datafusion::{
 use skein_source::set::SourceSet;
 
 use super::{percentile_function, sketch_function, traces::TracesFunction};
-use crate::{call_tables::has_call_tables, columns::WEIGHT, counting::Counting, scan::SpanRows};
+use crate::{
+    call_tables::has_call_tables, columns::WEIGHT, counting::Counting,
+    dependencies::dependency_graph, scan::SpanRows,
+};
 
 /// The columns with quantiles, each with the column of a call that it is made of. They are exact and
 /// interpolated between neighbouring values, unless calls have weights or are too many.
-const QUANTILES: [(&str, &str, f64); 5] = [
+pub(crate) const QUANTILES: [(&str, &str, f64); 5] = [
     ("p50_nanos", "duration_nanos", 0.5),
     ("p95_nanos", "duration_nanos", 0.95),
     ("p99_nanos", "duration_nanos", 0.99),
@@ -82,13 +85,7 @@ impl TableFunctionImpl for ServiceGraphFunction {
         } else {
             counting
         };
-        let mut calls =
-            LogicalPlanBuilder::scan("calls", provider_as_source(Arc::new(calls)), None)?;
-        if self.has_peers {
-            let peers =
-                provider_as_source(Arc::new(self.calls.table(&args)?.rows(SpanRows::PeerCalls)));
-            calls = calls.union(LogicalPlanBuilder::scan("peer_calls", peers, None)?.build()?)?;
-        }
+        let calls = LogicalPlanBuilder::scan("calls", provider_as_source(Arc::new(calls)), None)?;
         let edge = [col("client"), col("server"), col("connection_type")];
         let failed = when(col("failed"), lit(1_i64)).otherwise(lit(0_i64))?;
         let quantile = |(name, of_call, q): (&str, &str, f64)| {
@@ -112,7 +109,13 @@ impl TableFunctionImpl for ServiceGraphFunction {
         let counts = ["calls", "errors"].map(|name| totalling.whole(name));
         let mut columns: Vec<Expr> = edge.iter().cloned().chain(counts).collect();
         columns.extend(QUANTILES.map(whole));
-        let plan = calls.aggregate(edge, totals)?.project(columns)?.build()?;
+        let mut plan = calls.aggregate(edge, totals)?.project(columns)?.build()?;
+        if self.has_peers {
+            let peers =
+                provider_as_source(Arc::new(self.calls.table(&args)?.rows(SpanRows::PeerCalls)));
+            let peers = LogicalPlanBuilder::scan("peer_calls", peers, None)?;
+            plan = dependency_graph(plan, peers, counting, totalling)?;
+        }
         Ok(Arc::new(ViewTable::new(plan, None)))
     }
 }

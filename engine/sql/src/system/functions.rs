@@ -15,7 +15,7 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 13] = [
+const FUNCTIONS: [Described; 14] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -53,7 +53,8 @@ const FUNCTIONS: [Described; 13] = [
         name: "dependency_graph",
         kind: "table",
         arguments: "[query or trace id [, start, end]]",
-        description: "The rows of service_graph(), and the calls to databases and external hosts.",
+        description: "The edges of service_graph(), and those to databases and external hosts, each with \
+             the TraceQL that finds its calls.",
         example: "SELECT client, server, connection_type, calls, errors FROM dependency_graph() ORDER BY calls DESC",
     },
     Described {
@@ -116,6 +117,14 @@ const FUNCTIONS: [Described; 13] = [
         description: "The samples of a TraceQL metrics query, with a column for each label. Without a \
              step, one sample covers the whole time range.",
         example: "SELECT \"resource.service.name\", value FROM traceql_metrics('{ status = error } | count_over_time() by (resource.service.name)')",
+    },
+    Described {
+        name: "without_ids",
+        kind: "scalar",
+        arguments: "message",
+        description: "The first line of an error message, with {*} for each id or number other than a \
+             status code. Use it to group errors.",
+        example: "SELECT without_ids(status_message), count(*) FROM spans WHERE status = 'error' GROUP BY 1",
     },
 ];
 

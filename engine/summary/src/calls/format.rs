@@ -19,6 +19,10 @@ use crate::{
     tables::{compressed, decompressed, read_ranges, write_ranges},
 };
 
+/// Among the bits of the missing connections, says that peers are stored as addresses. Version 0.6.0
+/// stored names, and only those of client spans without children.
+const HAS_ADDRESSES: u8 = 1 << 6;
+
 /// The chunks of a call table, each with the serials of its row groups. No row group is in two chunks.
 #[derive(Debug, Default)]
 pub struct CallDirectory(pub Vec<(Ranges, Section)>);
@@ -93,7 +97,11 @@ pub fn encode_chunk(groups: &[GroupCalls]) -> Result<Vec<u8>> {
         write_all(&mut body, &[own.times.start_seconds, own.times.end_seconds]);
         write_all(
             &mut body,
-            &[u64::from(own.missing), u64::from(own.searches), own.edges.len() as u64],
+            &[
+                u64::from(own.missing | HAS_ADDRESSES),
+                u64::from(own.searches),
+                own.edges.len() as u64,
+            ],
         );
         let mut last = 0;
         for (edge, count) in &own.edges {
@@ -172,6 +180,11 @@ pub fn decode_chunk(bytes: &[u8]) -> Result<Vec<GroupCalls>> {
                 target: read_target(&mut body, &names)?,
             });
         }
+        if own.missing & HAS_ADDRESSES == 0 {
+            own.missing |= Connection::PEERS;
+            own.edges.retain(|(edge, _)| edge.connection.bit() & Connection::PEERS == 0);
+        }
+        own.missing &= !HAS_ADDRESSES;
         groups.push(own);
     }
     Ok(groups)

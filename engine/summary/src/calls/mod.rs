@@ -32,7 +32,7 @@ pub use self::{
     counting::{call_needs, target_needs, targets_in},
     format::{CallDirectory, decode_chunk, encode_chunk},
     links::{FrameLinks, SpanLink},
-    peers::{Peer, peer_needs, peers_of},
+    peers::{Address, Peer, Role, peer_needs, peers_of},
     services::ServiceCodes,
     totals::{ChunkTotal, decode_totals, encode_totals},
 };
@@ -51,14 +51,17 @@ pub enum Connection {
     Message = 1,
     /// The callee links to the caller.
     Link = 2,
-    /// A client span without children names a database system.
+    /// A client span names a database system. The server is an [`Address`].
     Database = 3,
-    /// A client span without children names another peer.
+    /// Any other client span. The server is an [`Address`].
     Host = 4,
 }
 
 impl Connection {
     const ALL: [Self; 5] = [Self::Request, Self::Message, Self::Link, Self::Database, Self::Host];
+
+    /// The [bits](Self::bit) of the calls to peers.
+    pub const PEERS: u8 = Self::Database.bit() | Self::Host.bit();
 
     /// Returns the `connection_type`, as in Tempo's service graph metrics.
     pub fn name(self) -> &'static str {
@@ -189,7 +192,7 @@ impl GroupCalls {
 
     /// Returns true if it has all calls between services.
     pub fn has_service_graph(&self) -> bool {
-        self.missing & !(Connection::Database.bit() | Connection::Host.bit()) == 0
+        self.missing & !Connection::PEERS == 0
     }
 
     /// Estimates the memory, without the shared names.

@@ -1,26 +1,108 @@
-//! Finds the calls to databases and external hosts. These send no spans, so a call is a client span
-//! without children that names its peer.
+//! Finds the calls to peers that send no spans: databases, external hosts, and services that have
+//! refused a call.
+//!
+//! Only the whole graph shows which addresses belong to one peer. So a row group yields the
+//! [`Address`] of each client span, and `dependency_graph()` names the peers.
 
-use std::sync::Arc;
+use std::{
+    fmt::{self, Write as _},
+    sync::Arc,
+};
 
 use arrow::buffer::BooleanBuffer;
 use hashbrown::HashSet;
 use skein_base::{
-    conventions::{TARGET, TargetForm},
+    conventions::{DATABASE_SYSTEM, PORT, SOCKET_ADDRESS, SOCKET_PORT, TargetForm, URL, peer_keys},
     error::Result,
 };
-use skein_eval::{ColumnNeeds, Frame, vector::kind_of};
+use skein_eval::{
+    ColumnNeeds, Frame,
+    vector::{Vector, kind_of},
+};
 use skein_source::SourceRef;
 use skein_spans::{schema::Column, value::Value};
 use skein_traceql::{AttributeScope, FieldRef, Kind};
 
-use super::Connection;
+use super::{Connection, ServiceCodes};
 
-/// The callee of the client span in `row`.
+const SEPARATOR: char = '\u{1f}';
+
+/// What a client span stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A call to its peer.
+    Call,
+    /// The caller's side of a call that another service has recorded.
+    Answered,
+    /// No call of its own: it wraps other calls, or is the transport of a database call.
+    Nested,
+}
+
+impl Role {
+    const ALL: [Self; 3] = [Self::Call, Self::Answered, Self::Nested];
+
+    fn code(self) -> &'static str {
+        match self {
+            Self::Call => "c",
+            Self::Answered => "a",
+            Self::Nested => "n",
+        }
+    }
+}
+
+/// What a client span says about its peer. Missing parts are empty. Call tables store its text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Address<'a> {
+    /// What the span stands for.
+    pub role: Role,
+    /// The attribute that names the peer.
+    pub key: &'a str,
+    /// The attribute with the port.
+    pub port_key: &'a str,
+    /// Its value, in double quotes if it is a string.
+    pub port: &'a str,
+    /// The database system.
+    pub system: &'a str,
+    /// The service that has answered.
+    pub callee: &'a str,
+    /// The name that `key` gives to the peer.
+    pub name: &'a str,
+}
+
+impl<'a> Address<'a> {
+    /// Reads the text of an address.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let mut parts = text.splitn(7, SEPARATOR);
+        let code = parts.next()?;
+        Some(Self {
+            role: Role::ALL.into_iter().find(|role| role.code() == code)?,
+            key: parts.next()?,
+            port_key: parts.next()?,
+            port: parts.next()?,
+            system: parts.next()?,
+            callee: parts.next()?,
+            name: parts.next()?,
+        })
+    }
+}
+
+impl fmt::Display for Address<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.role.code())?;
+        for part in [self.key, self.port_key, self.port, self.system, self.callee, self.name] {
+            f.write_char(SEPARATOR)?;
+            f.write_str(part)?;
+        }
+        Ok(())
+    }
+}
+
+/// The peer of the client span in `row`.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub struct Peer {
     pub row: usize,
+    /// The text of an [`Address`].
     pub name: Arc<str>,
     pub connection: Connection,
 }
@@ -31,50 +113,198 @@ fn field_of(key: &str) -> FieldRef {
 
 /// Returns the columns that [`peers_of`] reads.
 pub fn peer_needs(source: &SourceRef) -> ColumnNeeds {
-    let columns = vec![Column::Kind, Column::ParentDistance];
+    let columns = vec![Column::Kind, Column::ParentDistance, Column::Service];
     let mut needs = ColumnNeeds { columns, events: Vec::new() };
-    for (key, _) in TARGET {
+    for key in peer_keys().map(|it| it.0).chain(PORT).chain([SOCKET_PORT]) {
         needs.add_field(&field_of(key), source);
     }
     needs
 }
 
-/// Returns the peers that the `chosen` spans call. Errors: `Data`, `Internal`, `Exhausted`.
-pub fn peers_of(frame: &Frame, chosen: &BooleanBuffer) -> Result<Vec<Peer>> {
-    let kinds = frame.small_ints(Column::Kind)?;
-    let distances: &[i32] = frame.small_ints(Column::ParentDistance)?.values();
-    // Spans are in pre-order, so a first child follows its parent.
-    let is_leaf_client = |row: &usize| {
-        kind_of(kinds.value(*row)) == Kind::Client && distances.get(row + 1) != Some(&1)
-    };
-    let mut spans: Vec<(usize, Option<Arc<str>>, Connection)> = chosen
-        .set_indices()
-        .filter(is_leaf_client)
-        .map(|row| (row, None, Connection::Host))
-        .collect();
-    if spans.is_empty() {
-        return Ok(Vec::new());
+/// A span attribute in a frame.
+struct Attribute {
+    key: &'static str,
+    form: TargetForm,
+    values: Vector,
+    exists: BooleanBuffer,
+}
+
+/// The attributes that name peers, in their order of precedence.
+struct Attributes {
+    names: Vec<Attribute>,
+    ports: Vec<Attribute>,
+}
+
+impl Attributes {
+    fn of(frame: &Frame) -> Result<Self> {
+        let read = |keys: Vec<(&'static str, TargetForm)>| -> Result<Vec<Attribute>> {
+            let mut present = Vec::new();
+            for (key, form) in keys {
+                let values = frame.vector(&field_of(key))?;
+                let exists = values.exists();
+                if exists.count_set_bits() > 0 {
+                    present.push(Attribute { key, form, values, exists });
+                }
+            }
+            Ok(present)
+        };
+        let ports = PORT.into_iter().chain([SOCKET_PORT]).map(|key| (key, TargetForm::Host));
+        Ok(Self { names: read(peer_keys().collect())?, ports: read(ports.collect())? })
     }
-    let mut names: HashSet<Arc<str>> = HashSet::new();
-    for (key, form) in TARGET {
-        let vector = frame.vector(&field_of(key))?;
-        let exists = vector.exists();
-        for (row, name, connection) in &mut spans {
-            if !exists.value(*row) || (name.is_some() && form != TargetForm::Database) {
-                continue;
-            }
-            let Value::String(value) = vector.get(*row) else { continue };
-            let Some(text) = form.name(&value) else { continue };
-            if name.is_none() {
-                *name = Some(names.get_or_insert_with(text, |text| text.into()).clone());
-            }
-            if form == TargetForm::Database {
-                *connection = Connection::Database;
+
+    fn has_any(&self, keys: &[&str], row: usize) -> bool {
+        self.names.iter().any(|it| it.exists.value(row) && keys.contains(&it.key))
+    }
+
+    /// Returns the first attribute that names the peer and is `wanted`, with its value.
+    fn first(
+        &self,
+        row: usize,
+        wanted: impl Fn(TargetForm) -> bool,
+    ) -> Option<(&Attribute, Arc<str>)> {
+        let mut present = self.names.iter().filter(|it| it.exists.value(row) && wanted(it.form));
+        present.find_map(|it| match it.values.get(row) {
+            Value::String(value) if it.form.name(&value).is_some() => Some((it, value)),
+            _ => None,
+        })
+    }
+
+    /// Writes the port to `literal`, and returns its attribute.
+    fn port(&self, row: usize, naming_key: &str, literal: &mut String) -> &'static str {
+        literal.clear();
+        // Beside a host name, the socket may be that of a proxy.
+        let is_wanted = |key: &str| key != SOCKET_PORT || SOCKET_ADDRESS.contains(&naming_key);
+        for port in self.ports.iter().filter(|it| it.exists.value(row) && is_wanted(it.key)) {
+            let _ = match port.values.get(row) {
+                Value::Int(number) => write!(literal, "{number}"),
+                Value::String(text) if text.parse::<u16>().is_ok() => write!(literal, "\"{text}\""),
+                _ => continue,
+            };
+            return port.key;
+        }
+        ""
+    }
+}
+
+/// What a span and those below it have.
+#[derive(Debug, Clone, Copy, Default)]
+struct Below {
+    /// A server span, or a span of another service.
+    callee: bool,
+    database_call: bool,
+    http_call: bool,
+}
+
+/// The trees of a frame's spans.
+struct Trees<'a> {
+    kinds: &'a [i32],
+    distances: &'a [i32],
+    services: ServiceCodes,
+    attributes: Attributes,
+}
+
+impl Trees<'_> {
+    fn parent(&self, row: usize) -> Option<usize> {
+        (self.distances[row] > 0).then(|| row - self.distances[row] as usize)
+    }
+
+    fn is_client(&self, row: usize) -> bool {
+        kind_of(self.kinds[row]) == Kind::Client
+    }
+
+    fn is_database_call(&self, row: usize) -> bool {
+        self.is_client(row) && self.attributes.has_any(&DATABASE_SYSTEM, row)
+    }
+
+    /// Returns what lies below each span, and the number of its children.
+    fn below(&self) -> Vec<(Below, u32)> {
+        let mut all = vec![(Below::default(), 0_u32); self.kinds.len()];
+        // Spans are in pre-order, so a span is complete before its parent.
+        for row in (0..all.len()).rev() {
+            let Some(parent) = self.parent(row) else { continue };
+            let own = all[row].0;
+            let (above, children) = &mut all[parent];
+            *children += 1;
+            above.callee |= own.callee
+                || kind_of(self.kinds[row]) == Kind::Server
+                || self.services.caller(self.distances, row).is_some();
+            above.database_call |= own.database_call || self.is_database_call(row);
+            above.http_call |=
+                own.http_call || (self.is_client(row) && self.attributes.has_any(&URL, row));
+        }
+        all
+    }
+
+    /// Returns the role of a client span. Steps below it, such as `tcp.connect`, do not matter.
+    fn role(&self, row: usize, below: Below) -> Role {
+        let is_transport = || self.parent(row).is_some_and(|it| self.is_database_call(it));
+        let is_nested = below.callee
+            || below.database_call
+            || (!self.is_database_call(row) && (below.http_call || is_transport()));
+        if is_nested { Role::Nested } else { Role::Call }
+    }
+
+    /// Returns true if a span without a kind only wraps one call.
+    fn is_wrapper(&self, row: usize, children: u32) -> bool {
+        kind_of(self.kinds[row]) == Kind::Unspecified
+            && children == 1
+            && self.parent(row).is_some()
+            && self.services.caller(self.distances, row).is_none()
+    }
+
+    /// Returns the client spans among `chosen`, each with its role and the service that has answered.
+    fn clients(&self, chosen: &BooleanBuffer) -> Vec<(usize, Role, &str)> {
+        let below = self.below();
+        let mut is_answered = vec![false; below.len()];
+        let mut clients = Vec::new();
+        for row in chosen.set_indices() {
+            if let Some(parent) = self.services.caller(self.distances, row)
+                && (self.is_client(parent) || self.is_wrapper(parent, below[parent].1))
+                && let Some(callee) = self.services.code(row)
+            {
+                is_answered[parent] = true;
+                let callee = self.services.names[callee as usize].as_str();
+                clients.push((parent, Role::Answered, callee));
             }
         }
+        for row in chosen.set_indices().filter(|&row| self.is_client(row) && !is_answered[row]) {
+            clients.push((row, self.role(row, below[row].0), ""));
+        }
+        clients
     }
-    let spans = spans.into_iter();
-    Ok(spans
-        .filter_map(|(row, name, connection)| name.map(|name| Peer { row, name, connection }))
-        .collect())
+}
+
+/// Returns the peers of the `chosen` spans, which must be whole traces. Errors: `Data`, `Internal`,
+/// `Exhausted`.
+pub fn peers_of(frame: &Frame, chosen: &BooleanBuffer) -> Result<Vec<Peer>> {
+    let trees = Trees {
+        kinds: frame.small_ints(Column::Kind)?.values(),
+        distances: frame.small_ints(Column::ParentDistance)?.values(),
+        services: ServiceCodes::of(frame)?,
+        attributes: Attributes::of(frame)?,
+    };
+    let mut texts: HashSet<Arc<str>> = HashSet::new();
+    let mut text = String::new();
+    let mut port = String::new();
+    let mut peers = Vec::new();
+    for (row, role, callee) in trees.clients(chosen) {
+        let naming = trees.attributes.first(row, |_| true);
+        if naming.is_none() && role != Role::Answered {
+            continue;
+        }
+        let key = naming.as_ref().map_or("", |it| it.0.key);
+        let name = naming.as_ref().and_then(|it| it.0.form.name(&it.1)).unwrap_or_default();
+        let system = trees.attributes.first(row, |form| form == TargetForm::Database);
+        let system = system.as_ref().map_or("", |it| &*it.1);
+        let port_key = trees.attributes.port(row, key, &mut port);
+        let address = Address { role, key, port_key, port: &port, system, callee, name };
+        text.clear();
+        let _ = write!(text, "{address}");
+        peers.push(Peer {
+            row,
+            name: texts.get_or_insert_with(text.as_str(), |text| text.into()).clone(),
+            connection: if system.is_empty() { Connection::Host } else { Connection::Database },
+        });
+    }
+    Ok(peers)
 }

@@ -10,7 +10,7 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{IndexedBlock, SegmentWriter, VisibleBlock},
 };
-use skein_summary::calls::{CallDirectory, GroupCalls, decode_chunk};
+use skein_summary::calls::{CallDirectory, Connection, GroupCalls, decode_chunk};
 
 use super::SegmentMerge;
 use crate::jobs::{
@@ -60,7 +60,9 @@ pub(super) async fn write(
         for (_, section) in &directory.0 {
             let bytes = segments.bytes(tenant, input, *section).await?;
             for group in computed(move || decode_chunk(&bytes)).await? {
-                if group.is_current(&blocks) {
+                // Version 0.6.0 stored the calls to peers in a form that is no longer read.
+                let has_peers = group.missing & Connection::PEERS != Connection::PEERS;
+                if has_peers && group.is_current(&blocks) {
                     counted.entry(group.serial).or_default().push(group.rows.clone());
                     writer.add(group, out).await?;
                 }
