@@ -46,6 +46,10 @@ use crate::{
     replay::covered::{Position, record_range},
 };
 
+/// A trace is never split within a block, and those who read it hold its large values with all their
+/// repetitions. So the largest trace of a head block counts with one part in this many of those.
+const TRACE_REPEATS_DIVISOR: u64 = 3;
+
 /// A range of log segments, both ends included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
@@ -93,8 +97,11 @@ struct HeadBlock {
     builder: SpanBuilder,
     /// The memory of the spans, as a part of all live spans.
     memory: Claim,
-    /// The part of `memory` that is the [overhead](SpanBuilder::overhead_bytes) of `builder`.
+    /// The part of `memory` that is the [overhead](SpanBuilder::overhead_bytes) of `builder`, or stands for
+    /// the repetitions in its largest trace.
     overhead_bytes: usize,
+    /// The [large values](SpanBuilder::large_value_bytes) of `builder` when its memory was last counted.
+    large_value_bytes: u64,
     /// The bytes of `memory` as a part of the open and closing head blocks. None in a closed head block.
     growing: Option<Claim>,
     /// The log segments of Skein's first release that have spans of this head block. Their records
@@ -126,6 +133,7 @@ impl HeadBlock {
             builder: SpanBuilder::default(),
             memory: memory.all.claim(0),
             overhead_bytes: 0,
+            large_value_bytes: 0,
             growing: Some(memory.growing.claim(0)),
             old_segments: None,
             restored: None,
@@ -163,21 +171,29 @@ impl HeadBlock {
         payload.append_at(&mut self.builder, now_unix_nano)?;
         if payload.is_logs() {
             self.logs.get_or_insert_with(|| LogAccount::new(live));
-            self.count_memory(0);
+            self.count_memory(0, 0);
         } else {
-            self.count_memory(memory_bytes(payload.bytes(), (self.builder.len() - spans) as u64));
+            self.count_memory(payload.bytes(), (self.builder.len() - spans) as u64);
         }
         Ok(())
     }
 
-    /// Claims `bytes` for new spans, and the memory by which the builder has grown besides.
-    fn count_memory(&mut self, bytes: u64) {
+    /// Claims the memory of new `spans` from a request of `request_bytes`, and that by which the builder has
+    /// grown besides.
+    fn count_memory(&mut self, request_bytes: usize, spans: u64) {
+        let logged_bytes = self.logs.as_mut().map_or(0, |logs| logs.update(&mut self.builder));
+        // Large values count as a part of the overhead, where repeated text is there only once.
+        let large_bytes = self.builder.large_value_bytes();
+        let new_large_bytes =
+            large_bytes - std::mem::replace(&mut self.large_value_bytes, large_bytes);
+        let small_bytes = (request_bytes as u64 + logged_bytes).saturating_sub(new_large_bytes);
         // With few spans per tenant, or with a query after each push, the overhead is most of the
         // memory.
-        let counted = std::mem::replace(&mut self.overhead_bytes, self.builder.overhead_bytes());
-        let bytes = bytes
-            + self.overhead_bytes.saturating_sub(counted) as u64
-            + self.logs.as_mut().map_or(0, |logs| logs.update(&mut self.builder));
+        let repeats = (self.builder.trace_repeats_max() / TRACE_REPEATS_DIVISOR) as usize;
+        let overhead_bytes = self.builder.overhead_bytes() + repeats;
+        let counted = std::mem::replace(&mut self.overhead_bytes, overhead_bytes);
+        let bytes = memory_bytes(small_bytes as usize, spans)
+            + overhead_bytes.saturating_sub(counted) as u64;
         self.memory.grow(bytes);
         if let Some(growing) = &mut self.growing {
             growing.grow(bytes);
@@ -188,7 +204,7 @@ impl HeadBlock {
     fn snapshot(&mut self) -> SpanSet {
         let set = self.builder.snapshot();
         if self.logs.is_some() {
-            self.count_memory(0);
+            self.count_memory(0, 0);
         }
         set
     }
@@ -198,6 +214,7 @@ impl HeadBlock {
         let set = self.snapshot();
         let mut builder = std::mem::take(&mut self.builder);
         self.overhead_bytes = 0;
+        self.large_value_bytes = 0;
         drop(self.growing.as_mut().map(Claim::take));
         Arc::new(SealedHeadBlock {
             number: self.number,

@@ -22,7 +22,7 @@ const SPAN_BYTES: u64 = 128;
 
 /// Returns the memory that a request counts for. This is too much if texts repeat, since
 /// dictionaries keep them once. But it is known before the request is logged. A head block also
-/// counts the overhead of its columns.
+/// counts the overhead of its columns, and its heap in place of the large values.
 pub fn memory_bytes(request_bytes: usize, spans: u64) -> u64 {
     request_bytes as u64 + spans * SPAN_BYTES
 }

@@ -92,8 +92,9 @@ fn a_key_is_read_without_other_keys_and_large_values() {
     wait(async {
         // With the late span, the matching trace is merged.
         for live in [Vec::new(), vec![spans([&late].into_iter())]] {
-            let engine = engine_of(&live, &block).await;
             for (name, scope) in [("event", TagScope::Event), ("link", TagScope::Link)] {
+                // Both scopes have the same prompts, which one engine would read only once.
+                let engine = engine_of(&live, &block).await;
                 for (key, traces, bytes) in [("k7", 1, 1..70_000), ("prompt", 4, 250_000..u64::MAX)]
                 {
                     let query = format!("{{ {name}.{key} > `` }} | count() > 0");

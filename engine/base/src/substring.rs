@@ -39,7 +39,9 @@ impl Substring {
     /// characters other than ASCII letters, digits and spaces. Errors: `Invalid` if it is too long.
     pub fn with_json_escapes(text: &str) -> Result<Self> {
         let pattern: String = text.chars().map(spellings).collect();
-        Self::compile(&pattern, text.chars().count() * ESCAPE_BYTES_MAX)
+        let bytes_max =
+            |it: char| if is_never_escaped(it) { CHARACTER_BYTES_MAX } else { ESCAPE_BYTES_MAX };
+        Self::compile(&pattern, text.chars().map(bytes_max).sum())
     }
 
     fn compile(pattern: &str, match_bytes_max: usize) -> Result<Self> {
@@ -69,9 +71,13 @@ impl Substring {
     }
 }
 
+fn is_never_escaped(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == ' '
+}
+
 /// Returns a pattern for `character` and for its escapes in JSON.
 fn spellings(character: char) -> String {
-    if character.is_ascii_alphanumeric() || character == ' ' {
+    if is_never_escaped(character) {
         return character.to_string();
     }
     let backslashes = format!(r"\\{{1,{BACKSLASHES_MAX}}}");

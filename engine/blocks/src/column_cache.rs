@@ -1,4 +1,5 @@
-//! A cache for columns that take long to read: those of Tempo blocks.
+//! A cache for columns that take long to read: those of Tempo blocks. It also has the decompressed
+//! pages of the heaps of native blocks.
 
 use std::sync::{
     Arc,

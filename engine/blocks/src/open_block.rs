@@ -72,11 +72,11 @@ impl OpenBlock {
         }
     }
 
-    /// Lets the block keep decoded columns in `cache`. Only blocks of Grafana Tempo do so, since
-    /// their columns take long to decode.
+    /// Lets the block keep decoded data in `cache`. Blocks of Grafana Tempo keep their columns, which take
+    /// long to decode. Native blocks keep only pages of their heap.
     pub fn keeping_columns(self, cache: &ColumnCache) -> Self {
         match self {
-            Self::Native(block) => Self::Native(block),
+            Self::Native(block) => Self::Native(block.keeping_pages(cache)),
             Self::Tempo(block) => Self::Tempo(block.keeping_columns(cache)),
         }
     }

@@ -6,6 +6,7 @@
 //! made by [`Frame::of_rows`]. It copies one such field from a frame with whole traces.
 
 mod fields;
+mod large_values;
 mod loading;
 mod nested;
 mod terms;

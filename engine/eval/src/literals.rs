@@ -1,7 +1,7 @@
 //! Finds the literals in a pattern. With them, most patterns need no regular expression, and the
 //! others need it only for values that contain such a literal.
 
-use regex_syntax::hir::{Dot, Hir, HirKind, Look};
+use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Dot, Hir, HirKind, Look};
 use skein_traceql::translate_pattern;
 
 /// The literals that every match of a pattern contains.
@@ -11,11 +11,17 @@ pub(crate) struct Literals {
     texts: Vec<String>,
     /// True if all other parts are `.*`.
     is_simple: bool,
+    /// True if a letter that may have any case counts as a literal.
+    ignores_case: bool,
 }
 
 impl Literals {
     /// Finds the literals of a pattern that has been compiled, which bounds the size of its tree.
     pub(crate) fn of(pattern: &str) -> Self {
+        Self::find(pattern, false)
+    }
+
+    fn find(pattern: &str, ignores_case: bool) -> Self {
         let anchored = translate_pattern(pattern).ok().map(|it| format!("^{it}$"));
         let tree = anchored.and_then(|it| regex_syntax::parse(&it).ok());
         let mut found = Self::default();
@@ -25,13 +31,19 @@ impl Literals {
             && matches!(first.kind(), HirKind::Look(Look::Start))
             && matches!(last.kind(), HirKind::Look(Look::End))
         {
-            found = Self { texts: vec![String::new()], is_simple: true };
+            found = Self { texts: vec![String::new()], is_simple: true, ignores_case };
             inner.iter().for_each(|part| found.add(part));
         }
         found
     }
 
     fn add(&mut self, part: &Hir) {
+        if self.ignores_case
+            && let HirKind::Class(Class::Unicode(class)) = part.kind()
+            && let Some((letter, last)) = letter_in_any_case(class).zip(self.texts.last_mut())
+        {
+            return last.push(letter);
+        }
         match part.kind() {
             HirKind::Concat(parts) => parts.iter().for_each(|part| self.add(part)),
             HirKind::Capture(group) => self.add(&group.sub),
@@ -60,6 +72,26 @@ impl Literals {
     }
 }
 
+/// Returns a character of `class` if all its others are the same letter in other cases.
+fn letter_in_any_case(class: &ClassUnicode) -> Option<char> {
+    let letter = class.ranges().first()?.start();
+    let mut cases = ClassUnicode::new([ClassUnicodeRange::new(letter, letter)]);
+    cases.case_fold_simple();
+    (cases == *class).then_some(letter)
+}
+
+/// Returns a text that every match of a compiled pattern contains in some case, if it has one that is worth
+/// a search.
+pub(crate) fn required_in_any_case(pattern: &str) -> Option<String> {
+    const BYTES_MIN: usize = 3;
+    const CHARACTERS_MAX: usize = 64;
+    let literals = Literals::find(pattern, true);
+    // The replacement character also matches invalid UTF-8, which is stored as it was sent.
+    let texts = literals.texts.iter().flat_map(|text| text.split(char::REPLACEMENT_CHARACTER));
+    let longest = texts.max_by_key(|text| text.len()).filter(|text| text.len() >= BYTES_MIN)?;
+    Some(longest.chars().take(CHARACTERS_MAX).collect())
+}
+
 /// Returns the text of a pattern that only asks whether a value contains it in any case.
 pub(crate) fn contained_text(pattern: &str) -> Option<String> {
     const STARTS: [&str; 4] = ["(?i).*", "(?is).*", "(?si).*", ".*(?i)"];
@@ -79,6 +111,21 @@ pub(crate) fn contained_text(pattern: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_required_text_is_found_in_any_case() {
+        for (pattern, expected) in [
+            (".*gold voucher.*", Some("gold voucher")),
+            (r"(?i).*kiss \d+go.*", Some("KISS ")),
+            (r"(?i)a.*[sS]traße", Some("STRAßE")),
+            (".*gold.*|.*silver.*", None),
+            (".*(gold)?.*", None),
+            (".*go[lm]d.*", None),
+            (".*ab\u{fffd}cd.*", None),
+        ] {
+            assert_eq!(required_in_any_case(pattern).as_deref(), expected, "{pattern}");
+        }
+    }
 
     #[test]
     fn plain_texts_are_found_between_wildcards() {

@@ -147,6 +147,14 @@ impl Part {
         needs
     }
 
+    /// Returns true if this column may have [references](skein_spans::heap) in a row group.
+    pub(crate) fn has_references(self, source: &SourceRef, group: usize) -> bool {
+        match self {
+            Self::Span(column) => source.has_references(group, &[column], &[]),
+            Self::Event(part) => source.has_references(group, &[Column::Events], &[part]),
+        }
+    }
+
     /// Returns the table that the values of this column refer to, if they are positions in one.
     fn table(self, source: &SourceRef) -> Option<&SharedSnapshot> {
         match self {
@@ -215,6 +223,11 @@ impl TextSearch {
         };
         let matcher = Matcher::Contains(substring.clone());
         Ok(Self { substring, matcher, integer: integer_of(text) })
+    }
+
+    /// Returns the substring that every match has. An integer matches without one.
+    pub(crate) fn required_substring(&self) -> Option<&Substring> {
+        self.integer.is_none().then_some(&self.substring)
     }
 
     /// Returns false if no value in the encoded `bytes` contains the text. This is much faster than

@@ -121,6 +121,10 @@ impl SpanSource for OpenBlock {
         }))
     }
 
+    fn has_references(&self, group: usize, columns: &[Column], events: &[EventColumn]) -> bool {
+        matches!(self, Self::Native(block) if block.has_references(group, columns, events))
+    }
+
     fn int_range(&self, group: usize, column: Column) -> Option<RangeInclusive<i64>> {
         match self {
             Self::Native(block) => block.int_range(group, column),

@@ -53,9 +53,9 @@ use std::{
     sync::Arc,
 };
 
-use arrow::{array::StringArray, record_batch::RecordBatch};
+use arrow::{array::StringArray, buffer::BooleanBuffer, record_batch::RecordBatch};
 use async_trait::async_trait;
-use skein_base::error::Result;
+use skein_base::{error::Result, substring::Substring};
 use skein_blocks::{
     native::index::{RowGroup, TraceIndex},
     open_block::OpenBlock,
@@ -134,6 +134,22 @@ pub trait SpanSource: Debug + Send + Sync {
         _column: Column,
         _metrics: &ScanMetrics,
     ) -> Result<Option<StringArray>> {
+        Ok(None)
+    }
+    /// Returns true if a read of these columns may expand [references](skein_spans::heap) to many large values.
+    fn has_references(&self, _group: usize, _columns: &[Column], _events: &[EventColumn]) -> bool {
+        false
+    }
+    /// Returns at least the rows of row group `group` in which an attribute or the status message among
+    /// `columns` has `substring`. Returns None unless the source has its heap in memory, where it can be
+    /// searched without a read. Errors: `Data`.
+    fn rows_that_may_have(
+        &self,
+        _group: usize,
+        _columns: &[Column],
+        _events: &[EventColumn],
+        _substring: &Substring,
+    ) -> Result<Option<BooleanBuffer>> {
         Ok(None)
     }
     /// Returns the range of values of integer column `column` in row group `group`, if it is known

@@ -6,11 +6,12 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use arrow::record_batch::RecordBatch;
+use arrow::{buffer::BooleanBuffer, record_batch::RecordBatch};
 use async_trait::async_trait;
 use skein_base::{
     error::Result,
     memory::{Reservation, least_width},
+    substring::Substring,
 };
 use skein_blocks::native::{
     index::{RowGroup, TraceIndex},
@@ -18,6 +19,7 @@ use skein_blocks::native::{
 };
 use skein_spans::{
     gather::OrderedSpans,
+    heap::ranges_in,
     large_values::LargeValues,
     rest_by_key::key_hash,
     schema::{Column, ColumnPolicy, EventColumn, NestedScope, RestScope, SpanSchema},
@@ -188,6 +190,25 @@ impl SpanSource for MemorySource {
     ) -> usize {
         rows.map_or(self.groups[group].rows as usize, |rows| rows.iter().map(Range::len).sum())
             * row_bytes(&self.spans.schema, columns, events)
+    }
+
+    fn has_references(&self, _group: usize, columns: &[Column], events: &[EventColumn]) -> bool {
+        !self.spans.set.heap.is_empty() && self.spans.schema.may_have_large_values(columns, events)
+    }
+
+    fn rows_that_may_have(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        substring: &Substring,
+    ) -> Result<Option<BooleanBuffer>> {
+        let heap = &self.spans.set.heap;
+        if heap.is_empty() {
+            return Ok(None);
+        }
+        let stored = self.spans.stored_batch(rows_of(&self.groups[group]), columns, events)?;
+        heap.rows_with(substring, &stored, &ranges_in(&stored)).map(Some)
     }
 
     async fn read(

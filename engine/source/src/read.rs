@@ -1,11 +1,11 @@
 //! Reads columns into reserved memory.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
-use arrow::record_batch::RecordBatch;
+use arrow::{array::AsArray, record_batch::RecordBatch};
 use skein_base::{
     error::Result,
-    memory::{Reservation, batch_bytes},
+    memory::{Reservation, array_bytes, batch_bytes},
 };
 use skein_spans::schema::{Column, EventColumn};
 
@@ -27,8 +27,15 @@ pub async fn read_reserved(
     memory.grow(source.read_bytes(group, columns, events, rows))?;
     let batch = source.read(group, columns, events, rows, metrics).await?;
     let owns_dictionaries = source.data_bytes() > 0 || source.lease().is_some();
-    memory.settle(before + batch_bytes(&batch, owns_dictionaries))?;
+    let expanded_bytes = if owns_dictionaries { 0 } else { unshared_dictionary_bytes(&batch) };
+    memory.settle(before + batch_bytes(&batch, owns_dictionaries) + expanded_bytes)?;
     Ok(batch)
+}
+
+/// Returns the memory of the dictionaries that were made for `batch` alone, as those of large values are.
+fn unshared_dictionary_bytes(batch: &RecordBatch) -> usize {
+    let values = batch.columns().iter().filter_map(|it| Some(it.as_any_dictionary_opt()?.values()));
+    values.filter(|values| Arc::strong_count(values) == 1).map(|values| array_bytes(values)).sum()
 }
 
 /// Returns the row group that contains a trace, and the trace's rows in it.

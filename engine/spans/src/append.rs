@@ -19,7 +19,7 @@ use super::{
     TraceId,
     attributes::AttributeTable,
     builder::SpanBuilder,
-    columns::BytesColumn,
+    heap::Deduplicator,
     otlp::{
         assemble::entries,
         wire::{Fields, KeyValue},
@@ -84,9 +84,16 @@ impl SpanBuilder {
         wire_bytes: usize,
     ) -> Result<()> {
         let base = self.next_row();
-        append_attributes(&mut self.attributes, base, batch, &schema.attributes, REST_NAME)?;
+        append_attributes(
+            &mut self.attributes,
+            base,
+            batch,
+            &schema.attributes,
+            REST_NAME,
+            &mut self.heap,
+        )?;
         self.append_dense(batch, resources, scopes, parents, wire_bytes)?;
-        append_sparse(&mut self.head, base, batch)?;
+        append_sparse(&mut self.head, base, batch, &mut self.heap)?;
         let (events, links) = (EventAppender::new(batch)?, LinkAppender::new(batch)?);
         // Events and links belong to the first row that has no span id yet. So the ids come last.
         for (row, &span_id) in ints(batch, "span_id")?.values().iter().enumerate() {
@@ -150,7 +157,12 @@ fn append_names(numbers: &mut Vec<u32>, pool: &mut Pool, names: &Texts, rows: us
 }
 
 /// Appends the fixed columns that most spans lack. Row `i` of the batch becomes row `base + i`.
-fn append_sparse(head: &mut SpanChunk, base: u32, batch: &RecordBatch) -> Result<()> {
+fn append_sparse(
+    head: &mut SpanChunk,
+    base: u32,
+    batch: &RecordBatch,
+    heap: &mut Deduplicator,
+) -> Result<()> {
     for (_, rare, name) in
         RARE.into_iter().filter(|(.., name)| batch.column_by_name(name).is_some())
     {
@@ -158,16 +170,14 @@ fn append_sparse(head: &mut SpanChunk, base: u32, batch: &RecordBatch) -> Result
             head.rare[rare as usize].push_nonzero(row, value.unwrap_or(0));
         }
     }
-    let append_texts = |column: &mut BytesColumn, texts: Texts| {
-        for row in 0..batch.num_rows() {
-            if let Some(text) = texts.get(row).filter(|text| !text.is_empty()) {
-                column.append(base + row as u32, |out| out.extend_from_slice(text.as_bytes()));
-            }
-        }
-    };
-    append_texts(&mut head.status_message, texts(batch, "status_message")?);
+    let rows = 0..batch.num_rows();
+    for (row, text) in texts(batch, "status_message")?.not_empty(rows.clone()) {
+        head.push_status_message(base + row, text, heap);
+    }
     if let Some(states) = batch.column_by_name("trace_state") {
-        append_texts(&mut head.trace_state, Texts::of(states)?);
+        for (row, text) in Texts::of(states)?.not_empty(rows) {
+            head.push_trace_state(base + row, text);
+        }
     }
     Ok(())
 }
@@ -231,6 +241,7 @@ fn append_attributes(
     batch: &RecordBatch,
     fields: &[AttributeField],
     rest: &str,
+    heap: &mut Deduplicator,
 ) -> Result<()> {
     let mut columns: HashMap<&[u8], Vec<Typed>> = HashMap::new();
     let mut refused: Vec<(&AttributeField, Typed)> = Vec::new();
@@ -241,7 +252,7 @@ fn append_attributes(
             continue;
         }
         let typed = Typed::of(array)?;
-        if append_column(table, base, field, &typed, array.len()) {
+        if append_column(table, base, field, &typed, array.len(), heap) {
             columns.entry(field.column.key.as_bytes()).or_default().push(typed);
         } else {
             // The table has reached its limit of keys: these values go to the rest, row by row.
@@ -264,10 +275,11 @@ fn append_attributes(
             table.push_rest_fields(
                 base + row as u32,
                 &key_value_field(&field.column.key, typed, row),
+                heap,
             );
         }
         for rest in rests.iter().filter(|rest| rest.is_valid(row)) {
-            append_rest(table, base, row, rest.value(row), &columns)?;
+            append_rest(table, base, row, rest.value(row), &columns, heap)?;
         }
     }
     Ok(())
@@ -280,9 +292,10 @@ fn append_column(
     field: &AttributeField,
     typed: &Typed,
     rows: usize,
+    heap: &mut Deduplicator,
 ) -> bool {
     let Some(mut column) = table.column(&field.column.key, field.column.kind) else { return false };
-    column.extend(|at| base + at as u32, typed, 0..rows);
+    column.extend(|at| base + at as u32, typed, 0..rows, heap);
     true
 }
 
@@ -296,6 +309,7 @@ fn append_rest(
     row: usize,
     rest: &[u8],
     columns: &HashMap<&[u8], Vec<Typed>>,
+    heap: &mut Deduplicator,
 ) -> Result<()> {
     let corrupt = |e| Error::data("reading rare attributes").with_source(e);
     table.begin_row();
@@ -305,11 +319,9 @@ fn append_rest(
         let pair = KeyValue::parse(message).map_err(corrupt)?;
         let of_key = columns.get(pair.key);
         if of_key.is_some_and(|columns| columns.iter().any(|typed| typed.is_valid(row))) {
-            let mut kept = Vec::with_capacity(message.len() + 4);
-            super::otlp::wire::write_bytes_field(&mut kept, 1, message);
-            table.push_rest_fields(base + row as u32, &kept);
+            table.push_rest(base + row as u32, message, heap);
         } else {
-            table.push(base + row as u32, message).map_err(corrupt)?;
+            table.push(base + row as u32, message, heap).map_err(corrupt)?;
         }
     }
     Ok(())
@@ -405,6 +417,7 @@ impl<'a> EventAppender<'a> {
             &own,
             &schema.event_attributes,
             "attributes_rest",
+            &mut builder.heap,
         )
     }
 }

@@ -3,7 +3,8 @@
 //! An [`AttributeTable`] takes OTLP `KeyValue` messages row by row. Strings, integers, doubles and
 //! booleans go to typed columns. All other values, and second values of a key, go to the *rest*:
 //! the original messages, as bytes. Spans of one kind send their attributes in the same order, so
-//! the table guesses each key from the one before and seldom has to hash a name.
+//! the table guesses each key from the one before and seldom has to hash a name. Large values go to the
+//! builder's [heap](crate::heap), and the table keeps references to them.
 
 use std::{collections::BTreeSet, hash::BuildHasher, mem, ops::Range, sync::Arc, sync::OnceLock};
 
@@ -17,6 +18,7 @@ use super::{
         ATTRIBUTE_TYPES, AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values,
         take_leaving_room,
     },
+    heap::{AttributeFields, Deduplicator, Heap},
     otlp::wire::key_values,
     otlp::wire::{AnyValue, KeyValue, WireError, usual_attribute, write_bytes_field},
     pool::{Pool, is_same, is_utf8},
@@ -34,7 +36,8 @@ const LARGE_KEYS_MAX: usize = 256;
 /// In a chunk with more columns, the values of a row are found through an index.
 const SEARCHED_COLUMNS_MAX: usize = 64;
 
-/// A string column is also checked when its distinct strings have this size. Each snapshot copies them.
+/// A string column is also checked when its distinct strings have this size. Each snapshot copies the small
+/// ones, and a query on a dictionary may compute all its entries for each batch.
 const PROBE_BYTES: usize = 256 << 10;
 
 /// A string column is checked after this many values. If more than half of them are distinct, it
@@ -62,6 +65,10 @@ struct Growing {
     pooled_before: usize,
     /// The number of values in frozen chunks.
     frozen_values: usize,
+    /// The size of the values that the references in `pool` stand for.
+    pooled_large_bytes: usize,
+    /// See [`SparseColumn::large_bytes`].
+    large_bytes: usize,
     rows: Vec<u32>,
     values: Values,
 }
@@ -173,7 +180,12 @@ impl AttributeTable {
     /// is not a string, number or boolean, or if the table has reached its limit of keys. So a
     /// column always holds the first value of a key. Errors: every [`WireError`] but `Nesting`.
     #[inline]
-    pub fn push(&mut self, row: u32, message: &[u8]) -> Result<(), WireError> {
+    pub fn push(
+        &mut self,
+        row: u32,
+        message: &[u8],
+        heap: &mut Deduplicator,
+    ) -> Result<(), WireError> {
         let (key, value) = match usual_attribute(message) {
             Some(pair) => pair,
             None => {
@@ -192,17 +204,17 @@ impl AttributeTable {
                 if let Some(at) = self.find_key(key, KEYS_MAX) {
                     self.keys[at as usize].last_row = row;
                 }
-                self.push_rest(row, message);
+                self.push_rest(row, message, heap);
                 return Ok(());
             }
         };
         let Some(column) = self.column_for(row, key, kind) else {
-            self.push_rest(row, message);
+            self.push_rest(row, message, heap);
             return Ok(());
         };
         let column = &mut self.columns[column as usize];
         match value {
-            AnyValue::String(text) => column.push_text(row, text),
+            AnyValue::String(text) => column.push_text(row, text, heap),
             AnyValue::Int(value) => column.push_int(row, value),
             AnyValue::Double(value) => column.push_double(row, value),
             AnyValue::Bool(value) => column.push_bool(row, value),
@@ -214,7 +226,12 @@ impl AttributeTable {
     /// Works like [`push`](Self::push) for a table that gets no whole columns. Then a key with a large
     /// value can still be admitted to a full table.
     #[inline]
-    pub fn push_received(&mut self, row: u32, message: &[u8]) -> Result<(), WireError> {
+    pub fn push_received(
+        &mut self,
+        row: u32,
+        message: &[u8],
+        heap: &mut Deduplicator,
+    ) -> Result<(), WireError> {
         if message.len() >= LARGE_VALUE_BYTES && self.keys.len() >= KEYS_MAX {
             let (key, rest) = (KeyValue::parse(message)?.key, &self.rest);
             let is_repeated = rest.rows.last() == Some(&row)
@@ -223,7 +240,7 @@ impl AttributeTable {
                 self.find_key(key, KEYS_MAX + LARGE_KEYS_MAX);
             }
         }
-        self.push(row, message)
+        self.push(row, message, heap)
     }
 
     /// Returns the number of columns.
@@ -232,27 +249,34 @@ impl AttributeTable {
     }
 
     /// Appends `KeyValue` fields that already have the form of the rest.
-    pub fn push_rest_fields(&mut self, row: u32, fields: &[u8]) {
-        self.rest.append(row, |out| out.extend_from_slice(fields));
+    pub fn push_rest_fields(&mut self, row: u32, fields: &[u8], heap: &mut Deduplicator) {
+        self.rest.append(row, |out| heap.store_attributes(fields, AttributeFields::All, out));
     }
 
     /// Gives the newest row, `to`, the attributes of row `from` in a chunk that this table has frozen.
-    pub(super) fn copy_row(&mut self, to: u32, chunk: &AttributeChunk, from: u32) {
+    /// `frozen` is a snapshot of `heap` with the values of that chunk.
+    pub(super) fn copy_row(
+        &mut self,
+        to: u32,
+        (chunk, from): (&AttributeChunk, u32),
+        frozen: &Heap,
+        heap: &mut Deduplicator,
+    ) {
         for column in chunk.columns_at(from) {
             let Ok(at) = column.rows.binary_search(&from) else { continue };
             let growing = &mut self.columns[column.id as usize];
             match (&column.values, &mut growing.values) {
-                (Values::Coded(codes), Values::Coded(own)) => {
+                (Values::Coded(codes), Values::Coded(own)) if column.large_bytes == 0 => {
                     growing.rows.push(to);
                     own.push(codes[at]);
                 }
                 (Values::Coded(codes), _) => {
                     let text = growing.pool.get(codes[at]).to_vec();
-                    growing.push_text(to, &text);
+                    growing.push_text(to, &frozen.value(&text), heap);
                 }
                 (Values::Text { ends, bytes }, _) => {
                     let start = at.checked_sub(1).map_or(0, |before| ends[before] as usize);
-                    growing.push_text(to, &bytes[start..ends[at] as usize]);
+                    growing.push_text(to, &frozen.value(&bytes[start..ends[at] as usize]), heap);
                 }
                 (Values::Int(values), _) => growing.push_int(to, values[at]),
                 (Values::Double(values), _) => growing.push_double(to, values[at]),
@@ -260,12 +284,19 @@ impl AttributeTable {
             }
         }
         if let Ok(at) = chunk.rest.rows.binary_search(&from) {
-            self.push_rest_fields(to, chunk.rest.get(at));
+            let fields = frozen.attributes(chunk.rest.get(at), AttributeFields::All);
+            self.push_rest_fields(to, &fields, heap);
         }
     }
 
-    fn push_rest(&mut self, row: u32, message: &[u8]) {
-        self.rest.append(row, |out| write_bytes_field(out, 1, message));
+    /// Appends the `KeyValue` message to the rest.
+    pub(super) fn push_rest(&mut self, row: u32, message: &[u8], heap: &mut Deduplicator) {
+        if !heap.may_take_from(message) {
+            return self.rest.append(row, |out| write_bytes_field(out, 1, message));
+        }
+        let mut field = Vec::new();
+        write_bytes_field(&mut field, 1, message);
+        self.push_rest_fields(row, &field, heap);
     }
 
     #[inline]
@@ -331,6 +362,8 @@ impl AttributeTable {
             pool: Pool::default(),
             pooled_before: 0,
             frozen_values: 0,
+            pooled_large_bytes: 0,
+            large_bytes: 0,
             rows: Vec::new(),
             values: Values::empty(kind),
         });
@@ -359,7 +392,8 @@ impl AttributeTable {
             let (rows, values) =
                 (take_leaving_room(&mut growing.rows), growing.values.take_leaving_room());
             if !rows.is_empty() {
-                columns.push(SparseColumn { id: id as u32, rows, values });
+                let large_bytes = mem::take(&mut growing.large_bytes);
+                columns.push(SparseColumn { id: id as u32, rows, values, large_bytes });
             }
         }
         for key in &mut self.keys {
@@ -391,19 +425,27 @@ impl ColumnAppender<'_> {
         row: impl Fn(usize) -> u32,
         values: &Typed,
         range: Range<usize>,
+        heap: &mut Deduplicator,
     ) {
         let growing = &mut *self.growing;
+        let is_large = |text: &str| heap.takes(text.as_bytes());
         match (values, &mut growing.values) {
             (Typed::Text(Texts::Dictionary(dictionary, values)), _) => {
-                growing.extend_dictionary(row, dictionary.keys(), values, range)
+                if values.iter().flatten().any(is_large) {
+                    growing.extend_large_dictionary(row, dictionary.keys(), values, range, heap)
+                } else {
+                    growing.extend_dictionary(row, dictionary.keys(), values, range)
+                }
             }
-            (Typed::Text(Texts::Plain(texts)), Values::Text { ends, bytes }) => {
+            (Typed::Text(Texts::Plain(texts)), Values::Text { ends, bytes })
+                if !range.clone().any(|at| is_large(texts.value(at))) =>
+            {
                 extend_text(&mut growing.rows, ends, bytes, row, texts, range)
             }
             (Typed::Text(texts), _) => {
                 for (at, place) in range.enumerate() {
                     if let Some(text) = texts.get(place) {
-                        growing.push_text(row(at), text.as_bytes());
+                        growing.push_text(row(at), text.as_bytes(), heap);
                     }
                 }
             }
@@ -514,7 +556,26 @@ fn extend_numbers<T: ArrowPrimitiveType>(
 
 impl Growing {
     #[inline]
-    fn push_text(&mut self, row: u32, text: &[u8]) {
+    fn push_text(&mut self, row: u32, text: &[u8], heap: &mut Deduplicator) {
+        if heap.takes(text) {
+            self.push_reference(row, heap.reference_to(text), text.len());
+        } else {
+            self.push_stored(row, text);
+        }
+    }
+
+    /// Appends a reference to a value of `value_bytes`.
+    fn push_reference(&mut self, row: u32, reference: &[u8], value_bytes: usize) {
+        self.large_bytes += value_bytes;
+        if matches!(self.values, Values::Coded(_)) && self.pool.find(reference).is_none() {
+            self.pooled_large_bytes += value_bytes;
+        }
+        self.push_stored(row, reference);
+    }
+
+    /// Appends a small string or a reference.
+    #[inline]
+    fn push_stored(&mut self, row: u32, text: &[u8]) {
         self.rows.push(row);
         match &mut self.values {
             Values::Coded(codes) => {
@@ -522,7 +583,9 @@ impl Growing {
                 let (distinct, values) = (self.pool.len(), self.frozen_values + codes.len());
                 if codes.len() == CARDINALITY_PROBE
                     && distinct - self.pooled_before > CARDINALITY_PROBE / 2
-                    || self.pool.bytes_len() > PROBE_BYTES && distinct > 2 && distinct > values / 2
+                    || self.pool.bytes_len() + self.pooled_large_bytes > PROBE_BYTES
+                        && distinct > 2
+                        && distinct > values / 2
                 {
                     self.stop_interning();
                 }
@@ -559,7 +622,27 @@ impl Growing {
         }
     }
 
-    /// Appends strings by their dictionary keys. Each distinct string is looked up once.
+    /// Appends strings of any size by their dictionary keys. Each large one goes to the heap once.
+    fn extend_large_dictionary(
+        &mut self,
+        row: impl Fn(usize) -> u32,
+        keys: &Int32Array,
+        values: &StringArray,
+        range: Range<usize>,
+        heap: &mut Deduplicator,
+    ) {
+        let mut references: Vec<Option<Vec<u8>>> = vec![None; values.len()];
+        for_each_key(row, keys, range, |row, key| {
+            let text = values.value(key).as_bytes();
+            if !heap.takes(text) {
+                return self.push_stored(row, text);
+            }
+            let reference = references[key].get_or_insert_with(|| heap.reference_to(text).to_vec());
+            self.push_reference(row, reference, text.len());
+        });
+    }
+
+    /// Appends small strings by their dictionary keys. Each distinct string is looked up once.
     fn extend_dictionary(
         &mut self,
         row: impl Fn(usize) -> u32,
@@ -569,7 +652,7 @@ impl Growing {
     ) {
         let Values::Coded(codes) = &mut self.values else {
             return for_each_key(row, keys, range, |row, key| {
-                self.push_text(row, values.value(key).as_bytes())
+                self.push_stored(row, values.value(key).as_bytes())
             });
         };
         let (before, mut known) = (codes.len(), vec![NONE; values.len()]);

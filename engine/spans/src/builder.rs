@@ -11,14 +11,14 @@
 //! Strings, resources, scopes and attribute columns have the same numbers in all chunks of a
 //! builder, so queries read the chunks together without translating any ids.
 
-use std::{mem, sync::Arc};
+use std::{mem, ops::Range, sync::Arc};
 
 use hashbrown::HashMap;
 
 use super::{
     TraceId,
     attributes::AttributeTable,
-    columns::BytesColumn,
+    heap::{AttributeFields, Deduplicator},
     logs::{Attachments, SpanKey},
     otlp::wire::WireError,
     pool::{Pool, is_utf8, utf8},
@@ -105,6 +105,15 @@ impl Traces {
     }
 }
 
+/// The bytes of each trace's large values that the heap had already.
+#[derive(Debug, Default)]
+struct TraceRepeats {
+    /// By the number of the trace, for the traces that have any.
+    of_traces: HashMap<u32, u64, foldhash::fast::FixedState>,
+    all: u64,
+    largest: u64,
+}
+
 /// Collects spans of one tenant as columns: live spans that will become one block, or stored spans
 /// that compaction or a query merges.
 #[derive(Debug)]
@@ -112,6 +121,10 @@ pub struct SpanBuilder {
     pub(super) head: SpanChunk,
     pub(super) attributes: AttributeTable,
     pub(super) event_attributes: AttributeTable,
+    pub(super) heap: Deduplicator,
+    /// The size of the heap when the last chunk was frozen.
+    frozen_heap_bytes: u64,
+    repeats: TraceRepeats,
     pub(super) names: Pool,
     pub(super) event_names: Pool,
     resources: SharedTable,
@@ -137,6 +150,9 @@ impl Default for SpanBuilder {
             head: SpanChunk::default(),
             attributes: AttributeTable::default(),
             event_attributes: AttributeTable::default(),
+            heap: Deduplicator::default(),
+            frozen_heap_bytes: 0,
+            repeats: TraceRepeats::default(),
             names: Pool::default(),
             event_names: Pool::default(),
             resources: SharedTable::new(SharedKind::Resource),
@@ -156,6 +172,12 @@ impl Default for SpanBuilder {
 }
 
 impl SpanBuilder {
+    /// Returns a builder without a [heap](super::heap), for a caller that reads the chunks of its snapshot
+    /// directly. They have whole values.
+    pub fn verbatim() -> Self {
+        Self { heap: Deduplicator::off(), ..Self::default() }
+    }
+
     /// Returns the number of spans so far.
     pub fn len(&self) -> usize {
         self.spans
@@ -188,7 +210,35 @@ impl SpanBuilder {
         self.wire_bytes
     }
 
-    /// Estimates the memory that columns and frozen chunks take however few spans they have.
+    /// Returns the part of the requests that is large values. The heap holds them, and its memory is part of
+    /// the [overhead](Self::overhead_bytes).
+    pub fn large_value_bytes(&self) -> u64 {
+        self.heap.replaced_bytes()
+    }
+
+    /// Returns the most bytes that the heap has saved for one trace. Reading that trace takes them again.
+    pub fn trace_repeats_max(&self) -> u64 {
+        self.repeats.largest
+    }
+
+    /// Charges the bytes that the heap has saved since the last call to `rows` of the newest chunk.
+    #[inline]
+    pub(super) fn note_repeats(&mut self, rows: Range<usize>) {
+        let all = self.heap.replaced_bytes() - self.heap.heap_bytes();
+        let new = all - mem::replace(&mut self.repeats.all, all);
+        if new == 0 {
+            return;
+        }
+        let share = new / rows.len().max(1) as u64;
+        for &trace in &self.head.trace[rows] {
+            let of_trace = self.repeats.of_traces.entry(trace).or_default();
+            *of_trace += share;
+            self.repeats.largest = self.repeats.largest.max(*of_trace);
+        }
+    }
+
+    /// Estimates the memory of the heap, and that which columns and frozen chunks take however few spans they
+    /// have.
     pub fn overhead_bytes(&self) -> usize {
         const COLUMN_BYTES: usize = 768;
         const CHUNK_BYTES: usize = 2048;
@@ -196,6 +246,7 @@ impl SpanBuilder {
         (self.attributes.columns_len() + self.event_attributes.columns_len()) * COLUMN_BYTES
             + self.frozen.len() * CHUNK_BYTES
             + self.frozen_columns * FROZEN_COLUMN_BYTES
+            + self.heap.memory_bytes() as usize
     }
 
     /// Returns true if the builder has a span of trace `id`.
@@ -231,7 +282,7 @@ impl SpanBuilder {
     /// `Nesting`.
     #[inline]
     pub fn attribute(&mut self, message: &[u8]) -> Result<(), WireError> {
-        self.attributes.push_received(self.row(), message)
+        self.attributes.push_received(self.row(), message, &mut self.heap)
     }
 
     /// Starts an event of the open span. Next come its attributes, then
@@ -244,7 +295,7 @@ impl SpanBuilder {
     /// Adds an attribute to the open event. Errors: every [`WireError`] but `Nesting`.
     #[inline]
     pub fn event_attribute(&mut self, message: &[u8]) -> Result<(), WireError> {
-        self.event_attributes.push_received(self.head.events.spans.len() as u32, message)
+        self.event_attributes.push_received(self.next_event_row(), message, &mut self.heap)
     }
 
     /// Ends the open event.
@@ -270,7 +321,12 @@ impl SpanBuilder {
         links.trace_id_high.push(high);
         links.trace_id_low.push(low);
         links.span_id.push(i64::from_be_bytes(span_id));
+        let start = links.other.len();
         other(&mut links.other);
+        if self.heap.may_take_from(&links.other[start..]) {
+            let whole = links.other.split_off(start);
+            self.heap.store_attributes(&whole, AttributeFields::OfLink, &mut links.other);
+        }
         links.other_ends.push(links.other.len() as u32);
     }
 
@@ -292,13 +348,14 @@ impl SpanBuilder {
         head.resource.push(resource);
         head.scope.push(scope);
         head.wire_bytes.push(u32::try_from(span.wire_bytes).unwrap_or(u32::MAX));
-        head.push_rare(row, span);
+        head.push_rare(row, span, &mut self.heap);
         head.rare[Rare::SampleRate as usize].push_nonzero(row, self.sample_rate.stored());
         head.span_id.push(i64::from_be_bytes(span.span_id));
         self.spans += 1;
         self.version += 1;
         self.wire_bytes += span.wire_bytes as u64;
         self.head_bytes += span.wire_bytes;
+        self.note_repeats(row as usize..row as usize + 1);
         self.freeze_if_full();
     }
 
@@ -316,6 +373,9 @@ impl SpanBuilder {
         let mut chunk = mem::take(&mut self.head);
         chunk.attributes = self.attributes.freeze();
         chunk.events.attributes = self.event_attributes.freeze();
+        let heap_bytes = self.heap.heap_bytes();
+        chunk.heap_bytes =
+            (heap_bytes - mem::replace(&mut self.frozen_heap_bytes, heap_bytes)) as usize;
         self.head_bytes = 0;
         self.frozen_columns +=
             chunk.attributes.columns.len() + chunk.events.attributes.columns.len();
@@ -340,6 +400,7 @@ impl SpanBuilder {
             event_names: self.event_names.strings(),
             resources: self.resources.snapshot(),
             scopes: self.scopes.snapshot(),
+            heap: self.heap.snapshot(),
             traces: self.traces.by_id.len(),
             version: self.version,
             superseded: self.logs.superseded.clone(),
@@ -392,7 +453,7 @@ impl SpanChunk {
         self.wire_bytes.reserve(rows);
     }
 
-    fn push_rare(&mut self, row: u32, span: &SpanFields<'_>) {
+    fn push_rare(&mut self, row: u32, span: &SpanFields<'_>, heap: &mut Deduplicator) {
         let oddities = if span.parent_is_zero { ODD_PARENT_IS_ZERO } else { 0 }
             | if span.has_empty_status { ODD_STATUS_IS_EMPTY } else { 0 };
         for (rare, value) in [
@@ -404,14 +465,22 @@ impl SpanChunk {
         ] {
             self.rare[rare as usize].push_nonzero(row, value);
         }
-        push_text(&mut self.status_message, row, span.status_message);
-        push_text(&mut self.trace_state, row, span.trace_state);
+        if !span.status_message.is_empty() {
+            self.push_status_message(row, &utf8(span.status_message), heap);
+        }
+        if !span.trace_state.is_empty() {
+            self.push_trace_state(row, &utf8(span.trace_state));
+        }
     }
-}
 
-fn push_text(column: &mut BytesColumn, row: u32, text: &[u8]) {
-    if !text.is_empty() {
-        column.append(row, |out| out.extend_from_slice(utf8(text).as_bytes()));
+    /// Sets the status message of `row`, which must be after all rows that have one.
+    pub(super) fn push_status_message(&mut self, row: u32, text: &str, heap: &mut Deduplicator) {
+        self.status_message.append(row, |out| out.extend_from_slice(heap.stored(text.as_bytes())));
+    }
+
+    /// Sets the trace state of `row`, likewise.
+    pub(super) fn push_trace_state(&mut self, row: u32, text: &str) {
+        self.trace_state.append(row, |out| out.extend_from_slice(text.as_bytes()));
     }
 }
 

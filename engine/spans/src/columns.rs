@@ -113,6 +113,15 @@ impl BytesColumn {
     }
 }
 
+/// Returns the byte strings that lie one after another in `bytes`, and end at `ends`.
+pub(crate) fn entries_ending_at<'a>(
+    ends: &'a [u32],
+    bytes: &'a [u8],
+) -> impl Iterator<Item = &'a [u8]> {
+    let starts = std::iter::once(&0).chain(ends);
+    starts.zip(ends).map(move |(&start, &end)| &bytes[start as usize..end as usize])
+}
+
 /// One attribute column of a chunk: its key and type (by `id`) and the rows that have a value,
 /// ascending.
 #[derive(Debug)]
@@ -121,8 +130,11 @@ pub struct SparseColumn {
     pub id: u32,
     /// The rows that have a value.
     pub rows: Vec<u32>,
-    /// The values, one for each of `rows`.
+    /// The values, one for each of `rows`. Large strings are references.
     pub values: Values,
+    /// The total size of the values that are [references](crate::heap). After a selection of rows, it is an
+    /// estimate that is 0 only if there are none.
+    pub large_bytes: usize,
 }
 
 impl SparseColumn {

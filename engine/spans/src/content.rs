@@ -20,6 +20,7 @@ use super::{
     columns::{AttributeColumn, BytesColumn},
     event::{Attributes, Event, Pair},
     gather::any_value,
+    heap::{AttributeFields, Heap},
     logs,
     otlp::wire::{Fields, KeyValue},
     sample_rate::SampleRate,
@@ -124,14 +125,17 @@ impl SpanSet {
             kind: chunk.kind[at],
             name: self.names.value(chunk.name[at] as usize).to_owned(),
             status_code: chunk.status_code[at],
-            status_message: bytes_at(&chunk.status_message, row),
+            status_message: bytes_at(&chunk.status_message, row)
+                .map(|it| self.heap.value(it).into_owned()),
             parent_span_id: chunk.parent_span_id[at] as u64,
             resource: self.resources.entries()[chunk.resource[at] as usize].to_vec(),
             scope: self.scopes.entries()[chunk.scope[at] as usize].to_vec(),
-            attributes: attributes_at(&self.attributes, &chunk.attributes, row),
+            attributes: attributes_at(&self.attributes, &chunk.attributes, row, &self.heap),
             events: self.events((number, row)),
-            links: entries_of(&chunk.links.spans, row).map(|at| link_content(chunk, at)).collect(),
-            trace_state: bytes_at(&chunk.trace_state, row),
+            links: entries_of(&chunk.links.spans, row)
+                .map(|at| link_content(chunk, at, &self.heap))
+                .collect(),
+            trace_state: bytes_at(&chunk.trace_state, row).map(<[u8]>::to_vec),
             rare: std::array::from_fn(|field| rare_at(&chunk.rare[field], row)),
             sample_rate: SampleRate::of_stored(
                 rare_at(&chunk.rare[Rare::SampleRate as usize], row).unwrap_or(0),
@@ -149,24 +153,29 @@ impl SpanSet {
         Event {
             time_unix_nano: chunk.events.time_unix_nano[at] as u64,
             name: self.event_names.value(chunk.events.name[at] as usize).to_owned(),
-            attributes: attributes_at(&self.event_attributes, &chunk.events.attributes, at as u32),
+            attributes: attributes_at(
+                &self.event_attributes,
+                &chunk.events.attributes,
+                at as u32,
+                &self.heap,
+            ),
             dropped_attributes: rare_at(&chunk.events.dropped_attributes, at as u32).unwrap_or(0)
                 as u32,
         }
     }
 }
 
-fn link_content(chunk: &SpanChunk, at: usize) -> LinkContent {
+fn link_content(chunk: &SpanChunk, at: usize, heap: &Heap) -> LinkContent {
     let links = &chunk.links;
     LinkContent {
         trace_id: (links.trace_id_high[at] as u64, links.trace_id_low[at] as u64),
         span_id: links.span_id[at] as u64,
-        other: links.other_of(at).to_vec(),
+        other: heap.attributes(links.other_of(at), AttributeFields::OfLink).into_owned(),
     }
 }
 
-fn bytes_at(column: &BytesColumn, row: u32) -> Option<Vec<u8>> {
-    column.rows.binary_search(&row).ok().map(|at| column.get(at).to_vec())
+fn bytes_at(column: &BytesColumn, row: u32) -> Option<&[u8]> {
+    column.rows.binary_search(&row).ok().map(|at| column.get(at))
 }
 
 pub(crate) fn rare_at(column: &RareColumn, row: u32) -> Option<i64> {
@@ -179,15 +188,18 @@ fn attributes_at(
     columns: &[(AttributeColumn, Arc<StringArray>)],
     chunk: &AttributeChunk,
     row: u32,
+    heap: &Heap,
 ) -> Attributes {
     let mut attributes = Attributes::new();
     for column in chunk.columns_at(row) {
         if let Ok(at) = column.rows.binary_search(&row) {
             let (attribute, strings) = &columns[column.id as usize];
-            attributes.push((attribute.key.as_bytes().to_vec(), any_value(column, at, strings)));
+            attributes
+                .push((attribute.key.as_bytes().to_vec(), any_value(column, at, strings, heap)));
         }
     }
-    add_attributes(&mut attributes, &bytes_at(&chunk.rest, row).unwrap_or_default());
+    let rest = bytes_at(&chunk.rest, row).unwrap_or_default();
+    add_attributes(&mut attributes, &heap.attributes(rest, AttributeFields::All));
     attributes.sort_by(|(a, _), (b, _)| a.cmp(b));
     attributes
 }

@@ -26,6 +26,7 @@ use skein_base::error::{Error, Result};
 
 use super::{
     columns::{AttributeColumn, AttributeType, BytesColumn, SparseColumn, Values},
+    heap::Heap,
     otlp::wire::{key_values, write_bytes_field, write_varint},
     schema::{
         AttributeField, Column, ColumnPolicy, EventColumn, NestedScope, RARE, SpanSchema, TextForm,
@@ -136,11 +137,21 @@ impl OrderedSpans {
         columns: &[Column],
         events: &[EventColumn],
     ) -> Result<RecordBatch> {
+        self.set.heap.expand_batch(self.stored_batch(range, columns, events)?)
+    }
+
+    /// Works like [`batch`](Self::batch), but large values stay [references](super::heap).
+    pub fn stored_batch(
+        &self,
+        range: Range<usize>,
+        columns: &[Column],
+        events: &[EventColumn],
+    ) -> Result<RecordBatch> {
         let mut fields: Vec<Field> = Vec::with_capacity(columns.len());
         let mut arrays = Vec::with_capacity(columns.len());
         for &column in columns {
             fields.push(self.schema.field(column, events));
-            arrays.push(self.column(range.clone(), column, events)?);
+            arrays.push(self.stored_column(range.clone(), column, events)?);
         }
         let options =
             arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(range.len()));
@@ -175,18 +186,20 @@ impl OrderedSpans {
         let refs: Vec<RowRef> = chosen.iter().map(|&row| self.order.rows[row]).collect();
         let array = |&column: &Column| match self.sparse_column(&rows, &refs, column, events)? {
             Some(array) => Ok(array),
-            None => Ok(take(&self.column(around.clone(), column, events)?, &indices, None)?),
+            None => Ok(take(&self.stored_column(around.clone(), column, events)?, &indices, None)?),
         };
         let arrays = columns.iter().map(array).collect::<Result<_>>()?;
         let fields: Vec<Field> =
             columns.iter().map(|&column| self.schema.field(column, events)).collect();
         let options =
             arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(chosen.len()));
-        Ok(RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)?)
+        let stored =
+            RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)?;
+        self.set.heap.expand_batch(stored)
     }
 
     /// Returns the span attributes for which the set has no column, in order of arrival, each with
-    /// the row of its span.
+    /// the row of its span. Large values are references.
     pub(super) fn rests(&self) -> impl Iterator<Item = (u32, &[u8])> {
         let chunks = self.set.chunks.iter().zip(&self.positions.of_rows);
         let all = chunks.flat_map(|(chunk, positions)| {
@@ -198,6 +211,20 @@ impl OrderedSpans {
 
     /// Returns one column of rows `range`.
     pub fn column(
+        &self,
+        range: Range<usize>,
+        column: Column,
+        events: &[EventColumn],
+    ) -> Result<ArrayRef> {
+        let stored = self.stored_column(range, column, events)?;
+        if self.set.heap.is_empty() {
+            return Ok(stored);
+        }
+        self.set.heap.expand(&self.schema.field(column, events), &stored)
+    }
+
+    /// Works like [`column`](Self::column), but large values stay [references](super::heap).
+    pub fn stored_column(
         &self,
         range: Range<usize>,
         column: Column,
@@ -766,10 +793,19 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
 
-/// Returns value `at` of `column` as an `AnyValue` message.
-pub(super) fn any_value(column: &SparseColumn, at: usize, strings: &StringArray) -> Vec<u8> {
+/// Returns the whole value `at` of `column` as an `AnyValue` message.
+pub(super) fn any_value(
+    column: &SparseColumn,
+    at: usize,
+    strings: &StringArray,
+    heap: &Heap,
+) -> Vec<u8> {
     let mut value = Vec::new();
-    write_any_value(&mut value, column, at, strings);
+    if column.large_bytes == 0 {
+        write_any_value(&mut value, column, at, strings);
+    } else {
+        write_bytes_field(&mut value, 1, &heap.value(text_of(column, at, strings).as_bytes()));
+    }
     value
 }
 

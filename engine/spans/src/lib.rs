@@ -10,6 +10,7 @@
 //! | [`builder`] | collects arriving spans as columns (live spans) |
 //! | [`attributes`], [`columns`] | the attribute columns of a builder |
 //! | [`pool`], [`shared`] | the distinct strings of a builder; its shared resources and scopes |
+//! | [`heap`] | large values, with repeated text kept once |
 //! | [`set`] | immutable chunks of spans with common dictionaries |
 //! | [`content`], [`event`] | compare spans and events, to find copies |
 //! | [`logs`] | log records as events of their spans |
@@ -36,6 +37,7 @@ pub mod columns;
 pub mod content;
 pub mod event;
 pub mod gather;
+pub mod heap;
 mod ids;
 pub mod large_values;
 pub mod lists;

@@ -15,6 +15,7 @@ use skein_base::error::{Error, Result};
 
 use super::{
     gather::OrderedSpans,
+    heap::Reference,
     otlp::wire::{AnyValue, KeyValue, key_values},
     pool::Pool,
     read::Texts,
@@ -60,7 +61,7 @@ impl Candidate {
         let is_repeated = self.rows.last().is_some_and(|&(last, _)| last == row);
         if is_repeated
             || self.messages.bytes_len() > DISTINCT_BYTES_MAX
-            || !matches!(AnyValue::parse(message), Ok(AnyValue::Array(_)))
+            || !matches!(AnyValue::parse(message), Ok(AnyValue::Array(list)) if Reference::of(list).is_none())
         {
             return false;
         }

@@ -1,6 +1,6 @@
 //! Typed access to the columns of a record batch of the span table.
 
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, ops::Range, sync::Arc};
 
 use arrow::{
     array::{
@@ -75,6 +75,13 @@ impl Texts {
     #[inline]
     pub fn is_valid(&self, row: usize) -> bool {
         self.nulls().is_none_or(|nulls| nulls.is_valid(row))
+    }
+
+    /// Returns the strings of `rows` that are neither null nor empty, each with its distance from the first
+    /// of these rows.
+    pub(crate) fn not_empty(&self, rows: Range<usize>) -> impl Iterator<Item = (u32, &str)> {
+        let numbered = (0..).zip(rows);
+        numbered.filter_map(|(at, row)| Some((at, self.get(row).filter(|it| !it.is_empty())?)))
     }
 
     /// Returns the string of `row`, or None if it is null.

@@ -21,6 +21,7 @@ use twox_hash::XxHash64;
 
 use crate::{
     gather::OrderedSpans,
+    heap::AttributeFields,
     otlp::wire::{bytes_field_length, key_values, read_varint, write_bytes_field, write_varint},
     schema::{LARGE_VALUE_BYTES, RestScope},
 };
@@ -53,7 +54,8 @@ pub fn bucket_of(hash: u64, rows: usize) -> usize {
 
 /// Returns true if a block of `spans` should have the copy.
 pub fn is_useful(spans: &OrderedSpans) -> bool {
-    let sizes = || spans.rests().map(|(_, rest)| rest.len()).filter(|&it| it >= LARGE_VALUE_BYTES);
+    let size = |(_, rest): (u32, &[u8])| spans.set.heap.attribute_bytes(rest, AttributeFields::All);
+    let sizes = || spans.rests().map(size).filter(|&it| it >= LARGE_VALUE_BYTES);
     spans.schema.demoted.len() >= KEYS_MIN
         || sizes().sum::<usize>() >= LARGE_BYTES_MIN
         || spans.rest_keys(RestScope::Span).len() >= KEYS_MIN

@@ -9,6 +9,7 @@ use skein_traceql::Static;
 use twox_hash::XxHash64;
 
 use super::{
+    heap::Reference,
     otlp::wire::{AnyValue, Fields},
     pool::utf8,
     rest_by_key::RestByKey,
@@ -77,6 +78,8 @@ fn large(scope: NestedScope, hash: u64) -> u32 {
 pub struct GroupValues {
     /// Each key with the distinct hashes of its values.
     keys: Vec<(Key, Vec<u32>)>,
+    /// The keys with a value that is a reference, and so has no hash.
+    with_references: Vec<Key>,
     large: Vec<u32>,
 }
 
@@ -93,6 +96,12 @@ impl GroupValues {
             let key = Key::of(scope, &utf8(key));
             for (_, value) in values {
                 match AnyValue::parse(value) {
+                    Ok(
+                        AnyValue::String(body)
+                        | AnyValue::Array(body)
+                        | AnyValue::KeyValueList(body)
+                        | AnyValue::Bytes(body),
+                    ) if Reference::of(body).is_some() => self.with_references.push(key),
                     Ok(AnyValue::Array(elements)) => {
                         let mut elements = Fields::new(elements);
                         while let Ok(Some((_, element))) = elements.next_field() {
@@ -116,6 +125,7 @@ impl RestFilter {
         let mut keys = values.keys;
         keys.sort_unstable_by_key(|(key, values)| (values.len(), *key));
         let (mut hashes, mut room) = (values.large, VALUES_MIN + rows / ROWS_PER_VALUE);
+        hashes.extend(values.with_references.into_iter().map(Key::unlisted));
         for (key, values) in keys {
             if let Some(left) = room.checked_sub(values.len()) {
                 room = left;
@@ -140,7 +150,12 @@ impl RestFilter {
         self.has(group, RestScope::Span, Key(hash).present())
     }
 
-    /// Returns false if the [copy](super::rest_by_key::nested) has all values of the key with `hash`.
+    /// Returns false if no span of the row group has a [reference](super::heap) for the key with `hash`.
+    pub fn may_have_reference(&self, group: usize, hash: u64) -> bool {
+        self.has(group, RestScope::Span, Key(hash).unlisted())
+    }
+
+    /// Returns false if no event or link of the row group has a large value for the key with `hash`.
     pub fn may_have_large(&self, group: usize, scope: NestedScope, hash: u64) -> bool {
         self.groups.get(group).is_some_and(|all| all.binary_search(&large(scope, hash)).is_ok())
     }

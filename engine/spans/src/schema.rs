@@ -54,7 +54,7 @@ pub enum Column {
     /// The attribute with this number among the schema's span attributes.
     Attribute(u32),
     /// True for spans that have the attribute with this number. For queries that do not need its
-    /// values. Files have such a column only for large values.
+    /// values. Files of earlier versions have such a column for large values.
     Presence(u32),
     /// The attributes without a column of their own, as `KeyValue` fields.
     Rest,
@@ -207,7 +207,7 @@ impl ColumnPolicy {
     }
 }
 
-/// A value of this size is large. Large values are kept apart from other attributes.
+/// A value of this size is large. Large values are kept in a [heap](super::heap).
 pub const LARGE_VALUE_BYTES: usize = 512;
 
 /// Large strings get a column however rare they are, if they have this size together.
@@ -332,6 +332,25 @@ impl SpanSchema {
             Column::NestedByKey(scope) => self.nested_by_key.contains(&scope),
             column => FIXED.contains(&column) || self.optional.contains(&column),
         }
+    }
+
+    /// Returns true if `columns` or the parts `events` of the events column may have many large values. Only a
+    /// schema that was made from spans knows this for attribute columns.
+    pub fn may_have_large_values(&self, columns: &[Column], events: &[EventColumn]) -> bool {
+        let of_span = |column: &Column| match *column {
+            Column::Attribute(at) => self.attributes[at as usize].is_large,
+            other => {
+                matches!(
+                    other,
+                    Column::Rest | Column::RestOf(_) | Column::Links | Column::NestedOf(..)
+                )
+            }
+        };
+        let of_event = |column: &EventColumn| match *column {
+            EventColumn::Attribute(at) => self.event_attributes[at as usize].is_large,
+            other => other == EventColumn::Rest,
+        };
+        columns.iter().any(of_span) || events.iter().any(of_event)
     }
 
     /// Returns all columns inside the events column, in file order.
@@ -649,6 +668,7 @@ impl AttributeCounts {
             let id = column.id as usize;
             counts.values[id] += column.rows.len();
             counts.coded[id] &= !matches!(column.values, Values::Text { .. });
+            counts.bytes[id] += column.large_bytes;
             counts.bytes[id] += match &column.values {
                 Values::Text { bytes, .. } => bytes.len(),
                 Values::Coded(codes) => {

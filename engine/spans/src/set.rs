@@ -11,6 +11,7 @@ use super::{
     TraceId,
     attributes::AttributeChunk,
     columns::{AttributeColumn, BytesColumn, SparseColumn, Values},
+    heap::Heap,
     shared::SharedSnapshot,
 };
 
@@ -69,6 +70,8 @@ pub struct SpanChunk {
     pub attributes: AttributeChunk,
     pub events: EventChunk,
     pub links: LinkChunk,
+    /// The bytes by which the heap has grown for these spans. 0 in a copy of some rows, which shares them.
+    pub(crate) heap_bytes: usize,
 }
 
 impl SpanChunk {
@@ -132,6 +135,8 @@ pub struct SpanSet {
     pub event_names: Arc<StringArray>,
     pub resources: Arc<SharedSnapshot>,
     pub scopes: Arc<SharedSnapshot>,
+    /// The bytes that the references in attributes and status messages stand for.
+    pub heap: Arc<Heap>,
     /// All trace numbers are below this. It is the number of distinct traces unless the set was
     /// selected from a larger one.
     pub traces: usize,
@@ -260,6 +265,7 @@ impl SpanChunk {
             attributes: self.attributes.only_rows(rows),
             events: self.events.only_spans(rows),
             links: self.links.only_spans(rows),
+            heap_bytes: 0,
         }
     }
 }
@@ -323,7 +329,8 @@ impl SparseColumn {
                 Values::Text { ends: ends.collect(), bytes: text }
             }
         };
-        Self { id: self.id, rows, values }
+        let large_bytes = self.large_bytes.div_ceil(self.rows.len().max(1)) * rows.len();
+        Self { id: self.id, rows, values, large_bytes }
     }
 }
 

@@ -45,6 +45,7 @@ impl SpanChunk {
             + of_attributes(&self.events.attributes)
             + self.links.spans.capacity() * LINK_BYTES
             + room(&self.links.other)
+            + self.heap_bytes
     }
 }
 

@@ -17,7 +17,7 @@ impl Reader<'_> {
     /// Appends the spans of a table. Errors: `Internal` if the table fails the check that it passed
     /// when it was received.
     pub fn read_table(&mut self, payload: &Payload) -> Result<()> {
-        let mut builder = SpanBuilder::default();
+        let mut builder = SpanBuilder::verbatim();
         payload.append_to(&mut builder)?;
         let set = builder.snapshot();
         let resources: Vec<u32> = (0..set.resources.len())

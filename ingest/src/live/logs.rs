@@ -53,7 +53,7 @@ impl HeadBlock {
     pub(super) fn attach_log_records(&mut self) {
         if self.logs.is_some() {
             self.builder.attach_log_records();
-            self.count_memory(0);
+            self.count_memory(0, 0);
         }
     }
 

@@ -21,15 +21,18 @@ use skein_spans::{
 };
 
 use super::{
-    checksums::Checksums, entries, key_set::KeySet, page_places::PagePlaces, pages::decompressed,
+    checksums::Checksums, entries, heap::HeapIndex, key_set::KeySet, page_places::PagePlaces,
+    pages::decompressed,
 };
 
 /// The first bytes of the object.
 const MAGIC: &[u8; 4] = b"SKIX";
-/// The version of a block that stores rare attributes only by key. All other blocks have version 1.
+/// The version of a block that stores rare attributes only by key.
 const VERSION_WITH_OMITTED_REST: u32 = 2;
+/// The version of a block with a heap, which may do that too. All other blocks have version 1.
+const VERSION_WITH_HEAP: u32 = 3;
 /// The newest version that can be read.
-const VERSION_MAX: u32 = VERSION_WITH_OMITTED_REST;
+const VERSION_MAX: u32 = VERSION_WITH_HEAP;
 /// The size of the fixed header.
 const HEADER_BYTES: usize = 12;
 /// The size of each entry in the section table.
@@ -53,8 +56,10 @@ const PAGE_PLACES: u32 = 12;
 /// An empty section. With it, an index that has lost its trailer does not look like an older one.
 const HAS_TRAILER: u32 = 13;
 const LARGE_VALUES: u32 = 14;
-/// A block has this section if and only if it has version 2.
+/// Version 2 has this section, and version 3 may have it.
 const OMITTED_REST: u32 = 15;
+/// A block has this section if and only if it has version 3.
+const HEAP: u32 = 16;
 
 /// The rows and times of one row group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -290,6 +295,8 @@ pub struct BlockIndex {
     /// For each row group, the size of the rows that its rest column
     /// [omits](skein_spans::rest_by_key::once). Empty for version 1.
     pub omitted_rest_bytes: Vec<u64>,
+    /// Empty before version 3.
+    pub heap: HeapIndex,
 }
 
 impl BlockIndex {
@@ -309,6 +316,7 @@ impl BlockIndex {
             + self.pages.memory_bytes()
             + self.large_values.memory_bytes()
             + size_of_val(&*self.omitted_rest_bytes)
+            + self.heap.memory_bytes()
     }
 
     /// Encodes the index as the object `index` of a block whose data file has these `checksums`.
@@ -357,6 +365,9 @@ impl BlockIndex {
             let sizes = self.omitted_rest_bytes.iter().flat_map(|bytes| bytes.to_le_bytes());
             sections.push((OMITTED_REST, sizes.collect()));
         }
+        if !self.heap.is_empty() {
+            sections.push((HEAP, self.heap.to_bytes()));
+        }
         sections.push((HAS_TRAILER, Vec::new()));
         with_trailer(&write_sections(&sections)?, checksums)
     }
@@ -386,7 +397,10 @@ impl BlockIndex {
         }
         let row_groups = parse_row_groups(&sections.get(ROW_GROUPS)?)?;
         let mut omitted_rest_bytes = Vec::new();
-        if sections.version == VERSION_WITH_OMITTED_REST {
+        let has_heap = sections.version == VERSION_WITH_HEAP;
+        if sections.version == VERSION_WITH_OMITTED_REST
+            || (has_heap && sections.find(OMITTED_REST)?.is_some())
+        {
             let sizes = sections.get(OMITTED_REST)?;
             let sizes = (0..row_groups.len()).map(|group| u64_at(&sizes, group * size_of::<u64>()));
             omitted_rest_bytes = sizes.collect::<Result<_>>()?;
@@ -397,6 +411,11 @@ impl BlockIndex {
             traces: parse_traces(&sections.get(TRACES)?, &sections.get(TRACE_STARTS)?)?,
             row_groups,
             omitted_rest_bytes,
+            heap: if has_heap {
+                HeapIndex::parse(&sections.get(HEAP)?)?
+            } else {
+                HeapIndex::default()
+            },
             span_rest_keys: keys(SPAN_REST_KEYS)?,
             event_rest_keys: keys(EVENT_REST_KEYS)?,
             link_keys: keys(LINK_KEYS)?,
@@ -419,8 +438,12 @@ impl BlockIndex {
 fn write_sections(sections: &[(u32, Vec<u8>)]) -> Result<Bytes> {
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
-    let omits_rest = sections.iter().any(|section| section.0 == OMITTED_REST);
-    let version = if omits_rest { VERSION_WITH_OMITTED_REST } else { 1 };
+    let version_of = |section: &(u32, Vec<u8>)| match section.0 {
+        HEAP => VERSION_WITH_HEAP,
+        OMITTED_REST => VERSION_WITH_OMITTED_REST,
+        _ => 1,
+    };
+    let version = sections.iter().map(version_of).fold(1, u32::max);
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&(sections.len() as u32).to_le_bytes());
     let mut body = Vec::new();
@@ -727,6 +750,7 @@ mod tests {
             rest_filter: RestFilter::parse(&[1, 0, 0, 0, 9, 9, 9, 9]).unwrap(),
             pages: PagePlaces::default(),
             omitted_rest_bytes: Vec::new(),
+            heap: HeapIndex::default(),
         }
     }
 

@@ -16,6 +16,7 @@
 //! | [`verify`] | reads and verifies all bytes of a block |
 //! | [`index`] | the `index` object: resources, scopes, rows of traces, row groups |
 //! | [`page_places`] | the rows and sizes of pages, so that a read of few rows skips the others |
+//! | [`heap`] | the pages with the bytes of large values, and the chunks that refer to them |
 //! | [`key_set`] | the keys without a column, in memory |
 //! | `entries` | shares resources and scopes between open blocks |
 //! | [`bloom`] | the `bloom-N` objects: which traces a block may have |
@@ -30,6 +31,7 @@ mod data_file;
 pub mod decode;
 mod entries;
 mod footer;
+pub mod heap;
 pub mod index;
 pub mod key_set;
 pub mod page_places;

@@ -2,6 +2,7 @@
 //! columns and row groups that they need, one ranged request per row group. `partial` has the reads
 //! for a filter, which asks for a row group several times.
 
+mod heap;
 mod nested_of;
 mod partial;
 mod rest_of;
@@ -30,6 +31,7 @@ use skein_catalog::meta::{BlockMeta, INDEX_NAME};
 use skein_spans::{
     builder::SpanBuilder,
     gather::OrderedSpans,
+    heap::belongs_in_heap,
     schema::{Column, ColumnPolicy, EventColumn, NestedScope, SpanSchema, link_fields},
 };
 use skein_store::corruption;
@@ -45,7 +47,7 @@ use super::{
     row_group::FetchedColumns,
     writer::{rows_of, write_block},
 };
-use crate::fetched::FetchedRanges;
+use crate::{column_cache::ColumnCache, fetched::FetchedRanges};
 
 /// The length of the footer and the magic bytes, at the end of a Parquet file.
 pub(super) const TAIL_BYTES: u64 = 8;
@@ -90,6 +92,8 @@ pub struct BlockReader {
     /// The number of bytes that the store sends in the time that a request waits for its answer. 0
     /// for a store that answers at once, and for a block that was opened in memory.
     bytes_per_wait: usize,
+    /// The cache for pages of the heap, and the number of this block in it.
+    pages: Option<(ColumnCache, u64)>,
 }
 
 impl BlockReader {
@@ -128,7 +132,7 @@ impl BlockReader {
 
     fn new(meta: Arc<BlockMeta>, file: DataFile, footer: Footer, index: BlockIndex) -> Self {
         let (memory, may_lack_starts) = (OnceLock::new(), OnceLock::new());
-        Self { meta, file, footer, index, memory, may_lack_starts, bytes_per_wait: 0 }
+        Self { meta, file, footer, index, memory, may_lack_starts, bytes_per_wait: 0, pages: None }
     }
 
     /// Opens a block from `range` of its data file, which must include the footer.
@@ -204,7 +208,7 @@ impl BlockReader {
     /// Reads `columns` of row group `group`, and returns them with the number of bytes fetched.
     /// `events` lists the columns to include in the events column. `rows` limits the result to
     /// ranges that ascend and do not overlap; None means all rows. Cost: one ranged request, in
-    /// which the store merges ranges that lie close together. Pages without wanted rows are not
+    /// which the store merges ranges that lie close together, and one more for large values. Pages without wanted rows are not
     /// unpacked, and only fetched from a slow store. Trace starts cost nothing, since the index has
     /// them. Errors: `Data`, or those of the store.
     pub async fn read(
@@ -220,6 +224,23 @@ impl BlockReader {
 
     /// Works like [`read`](Self::read), but does not fetch the chunks that are `held`.
     pub async fn read_rows(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Rows<'_>,
+        held: &HeldChunks,
+    ) -> Result<(RecordBatch, u64)> {
+        let (batch, bytes) = self.read_unexpanded(group, columns, events, rows, held).await?;
+        if !self.has_references(group, columns, events) {
+            return Ok((batch, bytes));
+        }
+        let (batch, fetched) = Box::pin(self.expanded(batch)).await?;
+        Ok((batch, bytes + fetched))
+    }
+
+    /// Works like [`read_rows`](Self::read_rows), but large values stay references to the heap.
+    async fn read_unexpanded(
         &self,
         group: usize,
         columns: &[Column],
@@ -361,6 +382,18 @@ impl BlockReader {
         events: &[EventColumn],
         rows: Option<&[Range<usize>]>,
     ) -> usize {
+        self.unexpanded_bytes(group, columns, events, rows)
+            + self.expansion_bytes(group, (columns, events), rows)
+    }
+
+    /// Works like [`read_bytes`](Self::read_bytes), without the values that references stand for.
+    pub fn unexpanded_bytes(
+        &self,
+        group: usize,
+        columns: &[Column],
+        events: &[EventColumn],
+        rows: Option<&[Range<usize>]>,
+    ) -> usize {
         let all = self.index.row_groups[group].rows.max(1) as usize;
         let chosen = rows.map_or(all, |rows| rows.iter().map(ExactSizeIterator::len).sum());
         let chunks = self.footer.chunks(group);
@@ -463,12 +496,15 @@ impl BlockReader {
     }
 
     /// Returns the size of a column in all row groups, according to the footer. `events` lists the
-    /// columns to include in the events column.
+    /// columns to include in the events column. Bytes of the heap count for the first column that has them.
     pub fn column_size(&self, column: Column, events: &[EventColumn]) -> ColumnSize {
         let leaves = self.leaves_of(&[column], events);
         let groups = self.footer.row_groups();
         let chunks = groups.flat_map(|chunks| leaves.iter().map(|&leaf| &chunks[leaf]));
-        chunks.fold(ColumnSize::default(), |sum, chunk| {
+        let heap = &self.index.heap;
+        let own = heap.chunks.iter().filter(|((_, leaf), _)| leaves.contains(leaf));
+        let bytes = heap.compressed(own.map(|(_, used)| used.added_bytes).sum());
+        chunks.fold(ColumnSize { bytes, rows: 0 }, |sum, chunk| {
             let rows = chunk.entries.saturating_sub(chunk.nulls.unwrap_or_default());
             sum.plus(ColumnSize { bytes: chunk.bytes, rows })
         })
@@ -507,6 +543,10 @@ impl BlockReader {
         if chunk.nulls == Some(chunk.entries) {
             return Ok((false, 0));
         }
+        // The filter and the dictionary have the reference of such a text.
+        if belongs_in_heap(text.as_bytes()) && self.has_references(group, &[column], &[]) {
+            return Ok((true, 0));
+        }
         let Some(range) = chunk.bloom_range() else {
             if !self.file.is_in_memory() {
                 return Ok((true, 0));
@@ -536,7 +576,7 @@ impl BlockReader {
         column: Column,
     ) -> Result<Option<(StringArray, u64)>> {
         let Some(leaf) = self.footer.leaf(column) else { return Ok(None) };
-        if self.bytes_per_wait > 0 {
+        if self.bytes_per_wait > 0 || self.has_references(group, &[column], &[]) {
             return Ok(None);
         }
         let Some((fetched, read)) = self.small_dictionary(group, leaf).await? else {

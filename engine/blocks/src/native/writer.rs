@@ -2,6 +2,7 @@
 //! only one column of one row group is unpacked at a time.
 
 mod dictionary;
+mod heap;
 mod runs;
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
@@ -28,7 +29,7 @@ use skein_spans::{
     TraceId,
     columns::AttributeType,
     gather::{OrderedSpans, note_keys},
-    large_values::LargeValues,
+    large_values::{self, LargeValues},
     lists::ListColumn,
     rest_by_key::{
         self, RestByKey, nested,
@@ -41,11 +42,12 @@ use skein_spans::{
     tree::TraceRows,
 };
 
-use self::dictionary::DictionaryEncoder;
+use self::{dictionary::DictionaryEncoder, heap::HeapWriter};
 use super::{
     bloom,
     checksums::Checksums,
     chunk::Chunk,
+    heap::HeapIndex,
     index::{BlockIndex, RowGroup, TraceIndex},
     page_places::PagePlaces,
 };
@@ -62,6 +64,10 @@ const ROW_GROUP_WIRE_BYTES: u64 = 512 << 20;
 /// be small beside query memory.
 const ROW_GROUP_LARGE_BYTES: u64 = 16 << 20;
 
+/// Repetitions of a whole value share their bytes when they are read, but not in an export. They count with one
+/// part in this many.
+const SHARED_BYTES_DIVISOR: u64 = 4;
+
 /// The bytes of a span beyond this size count as large values.
 const USUAL_SPAN_BYTES_MAX: u64 = 4 << 10;
 
@@ -74,11 +80,13 @@ const PAGE_BYTES: usize = 1 << 20;
 const SPAN_ID_PAGE_BYTES: usize = 16 << 10;
 const TIME_PAGE_BYTES: usize = 8 << 10;
 
-/// A reader of one trace unpacks only the large values that share a page with its own.
-const LARGE_VALUE_PAGE_BYTES: usize = 256 << 10;
+/// A block with less in large values has them in its columns. A heap would cost its readers a request, and save
+/// next to nothing.
+const HEAP_VALUE_BYTES_MIN: u64 = 256 << 10;
 
-/// Links with more attributes than this on average are stored like large values.
+/// Links with more attributes than this on average have no dictionary, and pages of this size.
 const USUAL_LINK_BYTES_MAX: usize = 128;
+const LINK_PAGE_BYTES: usize = 256 << 10;
 
 /// Smaller buckets of rare attributes share a page.
 const BUCKET_PAGE_BYTES: usize = 4 << 10;
@@ -123,9 +131,7 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
     let (columns, events) = (spans.schema.columns(), spans.schema.event_columns());
     let lists = ListColumn::all_of(spans);
     let fields = columns.iter().map(|&column| spans.schema.field(column, &events));
-    let large = spans.schema.attributes.iter().zip(0..).filter(|(field, _)| field.is_large);
-    let mut copies: Vec<Column> = large.map(|(_, at)| Column::Presence(at)).collect();
-    copies.extend(rest_by_key::is_useful(spans).then_some(Column::RestByKey));
+    let mut copies = Vec::from_iter(rest_by_key::is_useful(spans).then_some(Column::RestByKey));
     let by_key = NestedScope::ALL.into_iter().filter(|scope| scope.is_useful(spans));
     copies.extend(by_key.map(Column::NestedByKey));
     let fields = fields.chain(copies.iter().map(|&column| spans.schema.field(column, &[])));
@@ -143,6 +149,13 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
     )?;
     let mut dictionaries = DictionaryEncoder::new(&properties);
     let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
+    let value_bytes =
+        if spans.set.heap.is_empty() { 0 } else { large_values::total_bytes(&spans.set) };
+    let has_heap = value_bytes >= HEAP_VALUE_BYTES_MIN;
+    let mut heap = has_heap.then(|| HeapWriter::new(&spans.set.heap, value_bytes)).transpose()?;
+    let roots: Vec<usize> = (0..parquet_schema.num_columns())
+        .map(|leaf| parquet_schema.get_column_root_idx(leaf))
+        .collect();
     let stores_once = may_omit_rest && copies.contains(&Column::RestByKey);
     let key_order = stores_once.then(|| KeyOrder::of(spans));
     let (mut found, mut pages) =
@@ -176,15 +189,22 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
             Ok(())
         };
         let (mut values, mut by_key) = (GroupValues::default(), Vec::<(Column, ArrayRef)>::new());
-        for (&column, field) in columns.iter().chain(&copies).zip(schema.fields()) {
-            let mut array = match by_key.iter().position(|copy| copy.0 == column) {
-                Some(at) => by_key.swap_remove(at).1,
-                None => spans.column(range.clone(), column, &events)?,
+        for (root, (&column, field)) in
+            columns.iter().chain(&copies).zip(schema.fields()).enumerate()
+        {
+            let mut array = match (by_key.iter().position(|copy| copy.0 == column), &mut heap) {
+                (Some(at), _) => by_key.swap_remove(at).1,
+                (None, None) => spans.column(range.clone(), column, &events)?,
+                (None, Some(heap)) => {
+                    let stored = spans.stored_column(range.clone(), column, &events)?;
+                    let first_leaf = roots.partition_point(|&other| other < root);
+                    heap.move_values((number, first_leaf), field, &stored)?
+                }
             };
             if column != Column::Events || spans.schema.event_rest {
                 by_key.extend(found.note(column, &mut array, &mut values, &copies)?);
             }
-            write(field, &slices_of(spans, column, array))?;
+            write(field, &slices_of(column, array))?;
         }
         for (list, field) in lists.iter().zip(&schema.fields()[columns.len() + copies.len()..]) {
             write(field, &[list.array(range.clone())])?;
@@ -192,7 +212,10 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
         found.rest_filter.add_group(values, range.len());
         out.close()?;
     }
-    let mut cuts = Vec::new();
+    if let Some(heap) = heap {
+        found.heap = heap.finish(&mut file)?;
+    }
+    let mut cuts = found.heap.bounds.clone();
     for (group, written) in file.flushed_row_groups().iter().enumerate() {
         for (leaf, chunk) in written.columns().iter().enumerate() {
             cuts.extend(pages.cuts((group, leaf), &Chunk::of(chunk)?));
@@ -209,21 +232,11 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
 
 /// Cuts `array` where a page may end. Otherwise the library checks the size of a page only after
 /// thousands of rows.
-fn slices_of(spans: &OrderedSpans, column: Column, array: ArrayRef) -> Vec<ArrayRef> {
+fn slices_of(column: Column, array: ArrayRef) -> Vec<ArrayRef> {
     let mut ends = Vec::new();
-    match (column, array.as_string_view_opt()) {
-        (Column::RestByKey, _) => ends.extend(1..=rest_by_key::bucket_count(array.len())),
-        (Column::NestedByKey(_), _) => ends.extend(1..=nested::bucket_count(array.len())),
-        (Column::Attribute(at), Some(texts)) if spans.schema.attributes[at as usize].is_large => {
-            let mut bytes = 0;
-            for (length, end) in texts.lengths().zip(1..) {
-                bytes += length as usize;
-                if bytes >= LARGE_VALUE_PAGE_BYTES {
-                    bytes = 0;
-                    ends.push(end);
-                }
-            }
-        }
+    match column {
+        Column::RestByKey => ends.extend(1..=rest_by_key::bucket_count(array.len())),
+        Column::NestedByKey(_) => ends.extend(1..=nested::bucket_count(array.len())),
         _ => return vec![array],
     }
     ends.push(array.len());
@@ -267,6 +280,7 @@ fn finish(
         pages,
         large_values: found.large_values,
         omitted_rest_bytes: found.omitted_rest_bytes,
+        heap: found.heap,
     };
     let ids: Vec<TraceId> = traces.iter().map(TraceRows::id).collect();
     Ok(BlockObjects {
@@ -292,12 +306,15 @@ fn only_used(kind: SharedKind, table: &SharedSnapshot, is_used: &[bool]) -> Shar
 }
 
 /// Splits the traces into row groups of about equal size. A trace is never split, because queries
-/// rely on whole traces in a row group. Received spans need no `large_values`: only copied ones
-/// have lost their own sizes.
+/// rely on whole traces in a row group. Received spans need no `large_values`, which are then estimated from
+/// their sizes. Copied ones have lost these.
 pub fn row_groups(traces: &[TraceRows], large_values: &LargeValues) -> Vec<RowGroup> {
     let large_bytes = |trace: &TraceRows| {
         let excess = trace.wire_bytes.saturating_sub(u64::from(trace.rows) * USUAL_SPAN_BYTES_MAX);
-        excess.max(large_values.bytes_at(trace.first as usize))
+        match large_values.bytes_at(trace.first as usize) {
+            0 => excess,
+            listed => listed.max(excess / SHARED_BYTES_DIVISOR),
+        }
     };
     let rows: usize = traces.iter().map(|trace| trace.rows as usize).sum();
     let count = rows.div_ceil(ROW_GROUP_ROWS + ROW_GROUP_ROWS / 8).max(1);
@@ -388,21 +405,15 @@ fn properties(spans: &OrderedSpans, group_rows: usize) -> WriterProperties {
             let path = event(&field.name);
             builder = plain_text(builder, path.clone()).set_column_compression(path, zstd(2));
         }
-        if field.is_large {
-            builder =
-                builder.set_column_data_page_size_limit(event(&field.name), LARGE_VALUE_PAGE_BYTES);
-        }
     }
     // A dictionary that overflows makes every reader unpack the whole chunk.
     let links = || spans.set.chunks.iter().map(|chunk| &chunk.links);
     let link_bytes: usize = links().map(|it| it.other.len()).sum();
-    if link_bytes
-        > LARGE_VALUE_PAGE_BYTES
-            + links().map(|it| it.spans.len()).sum::<usize>() * USUAL_LINK_BYTES_MAX
-    {
+    let link_count: usize = links().map(|it| it.spans.len()).sum();
+    if link_bytes > LINK_PAGE_BYTES + link_count * USUAL_LINK_BYTES_MAX {
         let path = ColumnPath::new(["links", "list", "item", "other"].map(str::to_owned).to_vec());
         builder = plain_text(builder, path.clone())
-            .set_column_data_page_size_limit(path, LARGE_VALUE_PAGE_BYTES);
+            .set_column_data_page_size_limit(path, LINK_PAGE_BYTES);
     }
     let by_key =
         [REST_BY_KEY_NAME, NestedScope::Event.by_key_name(), NestedScope::Link.by_key_name()];
@@ -452,9 +463,7 @@ fn attribute_properties(
         builder = plain_text(builder, path.clone());
     }
     if field.is_large {
-        builder = builder
-            .set_column_data_page_size_limit(path.clone(), LARGE_VALUE_PAGE_BYTES)
-            .set_column_compression(path.clone(), zstd(3));
+        builder = builder.set_column_compression(path.clone(), zstd(3));
     }
     if distinct > BLOOM_DISTINCT_MIN {
         builder = builder
@@ -480,6 +489,7 @@ struct Found<'a> {
     /// None if the block stores its rare attributes twice.
     key_order: Option<KeyOrder<'a>>,
     omitted_rest_bytes: Vec<u64>,
+    heap: HeapIndex,
 }
 
 impl Found<'_> {
@@ -504,9 +514,9 @@ impl Found<'_> {
         let array = stored.clone();
         let has_copy = |scope| copies.contains(&Column::NestedByKey(scope));
         let copy = |scope: NestedScope, rest: &RestByKey<'_>, values: &mut GroupValues| {
-            let (buckets, large) = rest.nested_column(array.as_list());
-            values.add_large(scope, &large);
-            (Column::NestedByKey(scope), buckets)
+            let buckets = rest.nested_buckets(array.as_list());
+            values.add_large(scope, &buckets.large_keys);
+            (Column::NestedByKey(scope), buckets.column)
         };
         let note_used = |is_used: &mut [bool]| {
             for &id in array.as_primitive::<Int32Type>().values() {

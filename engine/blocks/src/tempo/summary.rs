@@ -451,6 +451,7 @@ impl<'a> Collector<'a> {
             rest_filter: Default::default(),
             pages: Default::default(),
             omitted_rest_bytes: Vec::new(),
+            heap: Default::default(),
         };
         let listed = self.spans.values.into_iter().collect();
         Summary { index, schema, groups: self.groups, listed }

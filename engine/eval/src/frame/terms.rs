@@ -126,6 +126,11 @@ impl Frame {
         rows: &BooleanBuffer,
         metrics: &ScanMetrics,
     ) -> Result<BooleanBuffer> {
+        let candidates = self.rows_that_may_pass(expr, metrics).await?.map(|it| &it & rows);
+        if let Some(none) = candidates.as_ref().filter(|it| it.count_set_bits() == 0) {
+            return Ok(none.clone());
+        }
+        let rows = candidates.as_ref().unwrap_or(rows);
         let needs = self.needs_of(expr);
         let texts = sought_texts(expr);
         if texts.is_empty()
@@ -159,7 +164,7 @@ impl Frame {
 
     /// Returns the columns of `expr`, without those that have no value for it in this row group.
     /// `contains()` reads its columns itself.
-    fn needs_of(&self, expr: &FieldExpr) -> ColumnNeeds {
+    pub(super) fn needs_of(&self, expr: &FieldExpr) -> ColumnNeeds {
         let (source, mut all) = (&self.source, ColumnNeeds::default());
         expr.visit_fields(&mut |field| {
             let mut own = ColumnNeeds::default();
@@ -199,10 +204,16 @@ impl Frame {
         let (&[column], true) = (&missing.columns[..], tested.suits(expr)) else {
             return Ok(None);
         };
+        let asks_for_presence = tested.is_attribute()
+            && matches!(expr, FieldExpr::Exists(inner) | FieldExpr::Missing(inner)
+                if matches!(**inner, FieldExpr::Field(_)));
+        if !asks_for_presence && block.has_references(self.group, &[column], &needs.events) {
+            return Ok(None);
+        }
         self.begin_reading()?;
         self.hold_chunks(block, &missing, true, metrics).await?;
         let working = self.memory.another();
-        working.grow(block.read_bytes(self.group, &[column], &needs.events, None))?;
+        working.grow(block.unexpanded_bytes(self.group, &[column], &needs.events, None))?;
         let stored = block.stored_column(self.group, (column, &needs.events), rows, &self.held);
         let Some(stored) = stored.await? else { return Ok(None) };
         if stored.bytes > 0 {
@@ -216,13 +227,10 @@ impl Frame {
             Ok(if is_inverted { !&passed } else { passed })
         };
         let part = if is_inverted { String::new() } else { tested.required_part(expr)? };
-        let found = stored.test(match expr {
-            FieldExpr::Exists(inner) | FieldExpr::Missing(inner)
-                if tested.is_attribute() && matches!(**inner, FieldExpr::Field(_)) =>
-            {
-                ValueTest::Present
-            }
-            _ => ValueTest::Values { passes: &passes, part: &part },
+        let found = stored.test(if asks_for_presence {
+            ValueTest::Present
+        } else {
+            ValueTest::Values { passes: &passes, part: &part }
         })?;
         Ok(Some(if is_inverted { rows & &!&found } else { found }))
     }

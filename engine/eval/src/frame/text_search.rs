@@ -71,12 +71,21 @@ impl Frame {
         }
         // Each read of a block is a request, and a Tempo block has most attributes in shared columns.
         let at_once = if source.block().is_some() { usize::MAX } else { LOADED_AT_ONCE };
-        for some in parts.chunks(at_once) {
-            stop::check()?;
-            let mut frame = self.without_columns();
-            frame.load_rows(&Part::needs(some), rows, metrics).await?;
-            for &part in some {
-                result.add(part, &frame.search_loaded(&search, part)?);
+        let (large, small): (Vec<Part>, Vec<Part>) =
+            parts.into_iter().partition(|part| part.has_references(&source, self.group));
+        for some in small.chunks(at_once) {
+            self.load_and_search(&search, some, rows, &mut result, metrics).await?;
+        }
+        for some in large.chunks(at_once) {
+            let mut wanted = rows.clone();
+            if let Some(substring) = search.required_substring()
+                && let Some(found) =
+                    self.rows_that_may_have(substring, &Part::needs(some), metrics).await?
+            {
+                wanted = &wanted & &found;
+            }
+            if wanted.count_set_bits() > 0 {
+                self.load_and_search(&search, some, &wanted, &mut result, metrics).await?;
             }
         }
         let found = result.found.clone();
@@ -84,6 +93,24 @@ impl Frame {
             RESULTS.insert(key, Arc::new(result));
         }
         Ok(found)
+    }
+
+    /// Loads `rows` of `parts` into a frame of their own, and searches them.
+    async fn load_and_search(
+        &mut self,
+        search: &TextSearch,
+        parts: &[Part],
+        rows: &BooleanBuffer,
+        result: &mut Searched,
+        metrics: &ScanMetrics,
+    ) -> Result<()> {
+        stop::check()?;
+        let mut frame = self.without_columns();
+        frame.load_rows(&Part::needs(parts), rows, metrics).await?;
+        for &part in parts {
+            result.add(part, &frame.search_loaded(search, part)?);
+        }
+        Ok(())
     }
 
     /// Searches `parts` in their stored pages. Returns those that must be loaded instead.
@@ -129,6 +156,9 @@ impl Frame {
             Part::Span(column) => (column, Vec::new()),
             Part::Event(column) => (Column::Events, vec![column]),
         };
+        if block.has_references(self.group, &[column], &events) {
+            return Ok(None);
+        }
         let working = self.memory.another();
         working.grow(block.read_bytes(self.group, &[column], &events, None))?;
         let stored = block.stored_leaf(self.group, (column, &events), rows, &self.held).await?;
@@ -159,7 +189,7 @@ impl Frame {
     }
 
     /// Returns a frame of the same rows that has loaded nothing, but shares the fetched bytes.
-    fn without_columns(&self) -> Self {
+    pub(super) fn without_columns(&self) -> Self {
         let memory = self.memory.another();
         let source = self.source.clone();
         let frame = Self::unloaded(source, self.group, self.selection.clone(), self.rows, memory);

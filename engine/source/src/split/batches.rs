@@ -7,7 +7,6 @@
 use std::{cell::OnceCell, collections::HashMap};
 
 use skein_base::memory::Pool;
-use skein_spans::schema::{Column, EventColumn};
 
 use super::{
     Projection, SplitTraces,
@@ -166,16 +165,6 @@ impl SplitTraces {
 
 /// Returns true if `projection` may read large values of live spans, which have no sizes by column.
 fn may_read_large(source: &SourceRef, projection: Projection<'_>) -> bool {
-    let ((columns, events), schema) = (columns_of(source, projection), source.schema());
-    let of_span = |column: &Column| match *column {
-        Column::Attribute(at) => schema.attributes[at as usize].is_large,
-        other => {
-            matches!(other, Column::Rest | Column::RestOf(_) | Column::Links | Column::NestedOf(..))
-        }
-    };
-    let of_event = |column: &EventColumn| match *column {
-        EventColumn::Attribute(at) => schema.event_attributes[at as usize].is_large,
-        other => other == EventColumn::Rest,
-    };
-    columns.iter().any(of_span) || events.iter().any(of_event)
+    let (columns, events) = columns_of(source, projection);
+    source.schema().may_have_large_values(&columns, &events)
 }

@@ -16,7 +16,8 @@ use crate::{
     append::SLICE_ROWS,
     attributes::AttributeTable,
     builder::SpanBuilder,
-    columns::{AttributeType, BytesColumn},
+    columns::AttributeType,
+    heap::{AttributeFields, Deduplicator},
     pool::Pool,
     read::{Texts, Typed},
 };
@@ -43,6 +44,7 @@ impl SpanBuilder {
                 &table.attributes,
                 &table.sparse,
                 table.rest.as_ref(),
+                &mut self.heap,
             );
             if let (Some(events), Some(names)) = (&table.events, &event_names) {
                 self.append_events(base, rows.clone(), events, names);
@@ -54,6 +56,7 @@ impl SpanBuilder {
                 |row: usize| (record_bytes as u128 * row as u128 / table.rows as u128) as usize;
             let bytes = share(rows.end) - share(rows.start);
             self.append_fixed(table, rows.clone(), &resources, &scopes, &names, bytes);
+            self.note_repeats(base as usize..base as usize + rows.len());
             // The length of a slice's text is not known, so each slice counts the text of the whole
             // table. At worst, the builder ends its chunk early and begins a new one.
             self.head_bytes += bytes.max(table.text_bytes);
@@ -104,8 +107,12 @@ impl SpanBuilder {
             u32::try_from(bytes / rows.len().max(1)).unwrap_or(u32::MAX),
             rows.len(),
         ));
-        append_texts(&mut head.status_message, base, rows.clone(), table.status_message.as_ref());
-        append_texts(&mut head.trace_state, base, rows.clone(), table.trace_state.as_ref());
+        for (at, text) in table.status_message.iter().flat_map(|it| it.not_empty(rows.clone())) {
+            head.push_status_message(base + at, text, &mut self.heap);
+        }
+        for (at, text) in table.trace_state.iter().flat_map(|it| it.not_empty(rows.clone())) {
+            head.push_trace_state(base + at, text);
+        }
         for (rare, counts) in head.rare.iter_mut().zip(&table.counts) {
             let Some(counts) = counts else { continue };
             rows.clone().filter(|&row| counts.is_valid(row)).for_each(|row| {
@@ -127,6 +134,7 @@ impl SpanBuilder {
             &events.attributes,
             &[],
             events.rest.as_ref(),
+            &mut self.heap,
         );
         let head = &mut self.head.events;
         for (at, row) in rows.enumerate() {
@@ -158,7 +166,11 @@ impl SpanBuilder {
         head.trace_id_low.extend_from_slice(&links.trace_id_low[entries.clone()]);
         head.span_id.extend_from_slice(&links.span_id[entries.clone()]);
         for at in entries {
-            head.other.extend_from_slice(links.other.value(at));
+            self.heap.store_attributes(
+                links.other.value(at),
+                AttributeFields::OfLink,
+                &mut head.other,
+            );
             head.other_ends.push(head.other.len() as u32);
         }
     }
@@ -189,15 +201,6 @@ fn interned(pool: &mut Pool, texts: Option<&Texts>, rows: usize) -> Vec<u32> {
     }
 }
 
-fn append_texts(column: &mut BytesColumn, base: u32, rows: Range<usize>, texts: Option<&Texts>) {
-    let Some(texts) = texts else { return };
-    for (at, row) in rows.enumerate() {
-        if let Some(text) = texts.get(row).filter(|text| !text.is_empty()) {
-            column.append(base + at as u32, |out| out.extend_from_slice(text.as_bytes()));
-        }
-    }
-}
-
 /// Appends the attributes and the rest of `rows`. Row `rows.start + i` of the table becomes row
 /// `base + i` of the builder.
 fn append_attributes(
@@ -207,12 +210,13 @@ fn append_attributes(
     dense: &[Attribute],
     sparse: &[Sparse],
     rest: Option<&BinaryArray>,
+    heap: &mut Deduplicator,
 ) {
     let mut refused = Vec::new();
     for attribute in dense {
         let Values::Each(values) = &attribute.values else { continue };
         match table.column(&attribute.key, type_of(values)) {
-            Some(mut column) => column.extend(|at| base + at as u32, values, rows.clone()),
+            Some(mut column) => column.extend(|at| base + at as u32, values, rows.clone(), heap),
             None => refused.push(Refused { attribute, rows: None, next: 0 }),
         }
     }
@@ -226,7 +230,7 @@ fn append_attributes(
         for attribute in attributes {
             let Values::Each(values) = &attribute.values else { continue };
             match table.column(&attribute.key, type_of(values)) {
-                Some(mut column) => column.extend(new_row, values, range.clone()),
+                Some(mut column) => column.extend(new_row, values, range.clone(), heap),
                 None => refused.push(Refused { attribute, rows: Some(there), next: range.start }),
             }
         }
@@ -242,7 +246,7 @@ fn append_attributes(
             fields.extend_from_slice(rest.value(row));
         }
         if !fields.is_empty() {
-            table.push_rest_fields(base + at as u32, &fields);
+            table.push_rest_fields(base + at as u32, &fields, heap);
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::{
     columns::BytesColumn,
     content::{SpanContent, masked::masked_copies, rare_at},
     event::{Event, key_value},
+    heap::AttributeFields,
     otlp::{
         decode::DecodeError,
         wire::{Field, Fields, WireError, key_values},
@@ -244,18 +245,20 @@ impl SpanBuilder {
         let (chunk, at) = (&*set.chunks[chunk as usize], row as usize);
         self.begin_span();
         let to = self.next_row();
-        self.attributes.copy_row(to, &chunk.attributes, row);
+        self.attributes.copy_row(to, (&chunk.attributes, row), &set.heap, &mut self.heap);
         let old_bytes = old.iter().map(Event::wire_bytes).sum();
         let wire_bytes =
             (chunk.wire_bytes[at] as usize).saturating_sub(old_bytes) + self.push_events(&new);
         let links = &chunk.links;
         for link in entries_of(&links.spans, row) {
             let trace = TraceId::from_halves(links.trace_id_high[link], links.trace_id_low[link]);
-            let other = |out: &mut Vec<u8>| out.extend_from_slice(links.other_of(link));
+            let whole = set.heap.attributes(links.other_of(link), AttributeFields::OfLink);
+            let other = |out: &mut Vec<u8>| out.extend_from_slice(&whole);
             self.link(trace.0, links.span_id[link].to_be_bytes(), other);
         }
         let rare = |field: Rare| rare_at(&chunk.rare[field as usize], row).unwrap_or(0);
         let start_unix_nano = chunk.start_unix_nano[at] as u64;
+        let status_message = set.heap.value(bytes_of(&chunk.status_message, row));
         let span = SpanFields {
             repeats_trace_id: false,
             trace_id: chunk.trace_id(at).to_be_bytes(),
@@ -269,7 +272,7 @@ impl SpanBuilder {
             trace_state: bytes_of(&chunk.trace_state, row),
             flags: rare(Rare::Flags) as u32,
             status_code: chunk.status_code[at],
-            status_message: bytes_of(&chunk.status_message, row),
+            status_message: &status_message,
             has_empty_status: rare(Rare::Oddities) & ODD_STATUS_IS_EMPTY != 0,
             dropped_attributes: rare(Rare::DroppedAttributes) as u32,
             dropped_events,

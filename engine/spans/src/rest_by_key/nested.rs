@@ -16,7 +16,9 @@ use super::{
     put_bytes, take_number,
 };
 use crate::{
+    columns::entries_ending_at,
     gather::OrderedSpans,
+    heap::{AttributeFields, is_referenced_value},
     otlp::{
         assemble::entries,
         wire::{Fields, KeyValue, write_varint},
@@ -90,11 +92,14 @@ impl NestedScope {
             Self::Link => RestScope::Link,
         });
         let sizes = spans.set.chunks.iter().flat_map(|chunk| {
-            let ends = match self {
-                Self::Event => &chunk.events.attributes.rest.ends,
-                Self::Link => &chunk.links.other_ends,
+            let (rest, links) = (&chunk.events.attributes.rest, &chunk.links);
+            let (messages, fields) = match self {
+                Self::Event => (entries_ending_at(&rest.ends, &rest.bytes), AttributeFields::All),
+                Self::Link => {
+                    (entries_ending_at(&links.other_ends, &links.other), AttributeFields::OfLink)
+                }
             };
-            ends.iter().scan(0, |start, &end| Some((end - std::mem::replace(start, end)) as usize))
+            messages.map(move |message| spans.set.heap.attribute_bytes(message, fields))
         });
         let large = sizes.filter(|&bytes| bytes >= LARGE_VALUE_BYTES);
         keys.len() >= KEYS_MIN || (keys.len() > 1 && large.sum::<usize>() >= LARGE_BYTES_MIN)
@@ -146,35 +151,57 @@ pub fn bucket_of(hash: u64, rows: usize) -> usize {
     (hash % bucket_count(rows) as u64) as usize
 }
 
+/// The attributes of the events or links of a row group, grouped by key.
+#[derive(Debug)]
+pub struct NestedBuckets {
+    /// The stored column. Its first rows are the buckets.
+    pub column: ArrayRef,
+    /// The hashes of the keys that have a large value. Reading such a key takes more than its bucket.
+    pub large_keys: Vec<u64>,
+}
+
 impl RestByKey<'_> {
-    /// Returns the stored form, if this is the rest of `list`. Also returns the hashes of the keys with
-    /// large values, which it leaves out.
-    pub fn nested_column(&self, list: &ListArray) -> (ArrayRef, Vec<u64>) {
-        let (mut buckets, mut large) = (vec![Vec::new(); bucket_count(list.len())], Vec::new());
-        let (mut rows, mut stored, mut scratch) = (Vec::new(), Vec::new(), Vec::new());
-        let offsets = list.value_offsets();
+    /// Returns the stored form. `self` must be the rest of `list`, so its rows are events or links.
+    pub fn nested_buckets(&self, list: &ListArray) -> NestedBuckets {
+        let mut buckets = vec![Vec::new(); bucket_count(list.len())];
+        let mut large_keys = Vec::new();
         for (key, values) in self.iter() {
-            let (hash, mut last) = (key_hash(key), 0);
-            for &(entry, value) in values {
-                let row = offsets.partition_point(|&start| start as u32 <= entry) - 1;
-                write_varint(&mut rows, (row - std::mem::replace(&mut last, row)) as u64);
-                scratch.clear();
-                if value.len() < LARGE_VALUE_BYTES {
-                    write_varint(&mut scratch, u64::from(entry - offsets[row] as u32));
-                    scratch.extend_from_slice(value);
-                } else if large.last() != Some(&hash) {
-                    large.push(hash);
-                }
-                put_bytes(&mut stored, &scratch);
+            let hash = key_hash(key);
+            write_entry(&mut buckets[bucket_of(hash, list.len())], key, values, list);
+            let is_large =
+                |value: &[u8]| value.len() >= LARGE_VALUE_BYTES || is_referenced_value(value);
+            if values.iter().any(|&(_, value)| is_large(value)) {
+                large_keys.push(hash);
             }
-            for part in [key, &rows[..], &stored[..]] {
-                put_bytes(&mut buckets[bucket_of(hash, list.len())], part);
-            }
-            rows.clear();
-            stored.clear();
         }
-        (column_of(&buckets, list.len()), large)
+        NestedBuckets { column: column_of(&buckets, list.len()), large_keys }
     }
+}
+
+/// Appends the three byte strings of a key to its bucket: the key, the rows of the spans that have it, and its
+/// values. Each of `values` comes with the number of its event or link in `list`.
+fn write_entry(bucket: &mut Vec<u8>, key: &[u8], values: &[(u32, &[u8])], list: &ListArray) {
+    let first_items = list.value_offsets();
+    let mut row_differences = Vec::new();
+    let mut stored_values = Vec::new();
+    let mut stored = Vec::new();
+    let mut previous_row = 0;
+    for &(item, value) in values {
+        let row = first_items.partition_point(|&first| first as u32 <= item) - 1;
+        write_varint(&mut row_differences, (row - previous_row) as u64);
+        previous_row = row;
+        // A long value is stored as an empty string, which sends the reader to the rest.
+        stored.clear();
+        if value.len() < LARGE_VALUE_BYTES {
+            let position_in_span = item - first_items[row] as u32;
+            write_varint(&mut stored, position_in_span.into());
+            stored.extend_from_slice(value);
+        }
+        put_bytes(&mut stored_values, &stored);
+    }
+    put_bytes(bucket, key);
+    put_bytes(bucket, &row_differences);
+    put_bytes(bucket, &stored_values);
 }
 
 impl<'a> KeyEntry<'a> {

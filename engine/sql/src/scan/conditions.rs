@@ -25,11 +25,12 @@ use datafusion::{
 use skein_base::error::{Error, Result};
 use skein_eval::Frame;
 use skein_source::SourceRef;
+use skein_traceql::FieldRef;
 
 use super::{RowExpression, like::Like};
 use crate::{
     arrays::as_type,
-    columns::{Selection, SqlColumn},
+    columns::{Content, Selection, SqlColumn},
     sandbox::may_grow,
 };
 
@@ -122,6 +123,16 @@ impl Condition {
     /// Returns the expression that must be true.
     pub fn expression(&self) -> &RowExpression {
         &self.expression
+    }
+
+    /// Returns a field and a TraceQL pattern that it matches in each row that passes.
+    pub(super) fn required_match(&self) -> Option<(&FieldRef, &str)> {
+        match self.expression.columns() {
+            [SqlColumn { content: Content::Field(field), .. }] => {
+                Some((field, self.like.as_ref()?.required_pattern()?))
+            }
+            _ => None,
+        }
     }
 
     /// Returns true if the condition is known to drop the rows in which `column` is null.

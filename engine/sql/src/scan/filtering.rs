@@ -49,7 +49,9 @@ impl SqlScan {
         active: &BooleanBuffer,
         metrics: &ScanMetrics,
     ) -> Result<BooleanBuffer> {
-        let Some(filter) = &self.bounds.filter else { return Ok(active.clone()) };
+        let Some(filter) = &self.bounds.filter else {
+            return self.without_mismatches(frame, active.clone(), metrics).await;
+        };
         let (later, terms): (Vec<_>, Vec<_>) = (filter_terms(filter).terms.into_iter())
             .partition(|term| self.is_read_again(&term.expr, frame.source()));
         for term in later.iter().filter(|term| term.prunes_by.is_some()) {
@@ -62,10 +64,32 @@ impl SqlScan {
         if !terms.is_empty() {
             kept = filter_rows(&FilterTerms { terms }, frame, group, active, metrics).await?;
         }
+        kept = self.without_mismatches(frame, kept, metrics).await?;
         for FilterTerm { expr, .. } in &later {
             if kept.count_set_bits() > 0 {
                 frame.load_rows(&needs_of(expr, frame.source()), &kept, metrics).await?;
                 kept = mask(expr, frame, &kept)?;
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Drops those of the `kept` spans whose large values cannot match a `LIKE`, before they are expanded.
+    async fn without_mismatches(
+        &self,
+        frame: &mut Frame,
+        mut kept: BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<BooleanBuffer> {
+        if !matches!(self.rows, SpanRows::Matches | SpanRows::WholeTraces) {
+            return Ok(kept);
+        }
+        for condition in &self.conditions {
+            if let Some((field, pattern)) = condition.required_match()
+                && kept.count_set_bits() > 0
+                && let Some(rows) = frame.rows_that_may_match(field, pattern, metrics).await?
+            {
+                kept = &kept & &rows;
             }
         }
         Ok(kept)

@@ -50,6 +50,11 @@ impl Like {
         })
     }
 
+    /// Returns the pattern, unless the condition is that it does not match.
+    pub(super) fn required_pattern(&self) -> Option<&str> {
+        (!self.negated).then_some(self.pattern.as_str())
+    }
+
     /// Returns for which of `texts` the condition is true. Errors: `Exhausted`, `Data`.
     pub(super) fn holds(&self, texts: &ArrayRef, frame: &Frame) -> Result<BooleanBuffer> {
         // The ids of SQL have all their digits, so they are matched like any text.

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use arrow::buffer::BooleanBuffer;
 use bytes::Bytes;
-use skein_base::error::Result;
+use skein_base::error::{Error, Result};
 use skein_spans::schema::{Column, EventColumn, NestedScope};
 
 use super::BlockReader;
@@ -39,14 +39,19 @@ pub struct StoredColumn<'a> {
     columns: FetchedColumns<'a, FetchedRanges>,
     leaf: usize,
     wanted: &'a BooleanBuffer,
+    has_references: bool,
     /// The number of bytes that were fetched.
     pub bytes: u64,
 }
 
 impl StoredColumn<'_> {
     /// Returns the wanted rows that have a value that passes `test`. Of the events of a span, one
-    /// is enough. Errors: those of the test, and `Data`.
+    /// is enough. A column that [has references](BlockReader::has_references) can only be tested for presence.
+    /// Errors: those of the test, `Data`, and `Internal` for such a column.
     pub fn test(&self, test: ValueTest) -> Result<BooleanBuffer> {
+        if self.has_references && matches!(test, ValueTest::Values { .. }) {
+            return Err(Error::internal("references cannot be tested in place of their values"));
+        }
         self.columns.test(self.leaf, self.wanted, test).map_err(|e| e.context(self.block.reading()))
     }
 }
@@ -60,7 +65,8 @@ impl BlockReader {
         let rebuilt = self.buckets_for_rest(group, columns);
         let omitted = rebuilt.map_or(0, |_| self.index.omitted_rest_bytes_in(group));
         let buckets: u64 = self.bucket_pages(group, columns).iter().map(|it| it.1).sum();
-        let further = buckets.saturating_add(omitted);
+        let large = self.heap_use(group, columns, events).value_bytes;
+        let further = buckets.saturating_add(omitted).saturating_add(large);
         leaves.iter().fold(further, |sum, &leaf| sum.saturating_add(chunks[leaf].unpacked_bytes))
     }
 
@@ -132,7 +138,8 @@ impl BlockReader {
             self.fetch_pages(group, columns, &[leaf], held).await
         };
         let (columns, bytes) = fetching.await.map_err(|e| e.context(self.reading()))?;
-        Ok(Some(StoredColumn { block: self, columns, leaf, wanted, bytes }))
+        let has_references = self.has_references(group, &[column], events);
+        Ok(Some(StoredColumn { block: self, columns, leaf, wanted, has_references, bytes }))
     }
 
     /// Gives `columns` the pages of `leaves` that it will read. Also returns the number of bytes

@@ -1,0 +1,166 @@
+//! [`HeapWriter`]: copies the bytes that a block refers to from the heap of its spans to a heap of its own.
+//!
+//! The new heap has them in the order of their first use. So the values of a column and a trace lie together,
+//! and nothing is left of spans that the block does not have.
+
+use std::{collections::BTreeMap, io::Write, ops::Range};
+
+use arrow::{array::ArrayRef, datatypes::Field};
+use parquet::file::writer::SerializedFileWriter;
+use skein_base::error::{Error, Result};
+use skein_spans::heap::{Heap, Reference, ReferenceWriter, Replacer, merged, replace_references};
+use zstd::bulk::Compressor;
+
+use crate::native::heap::{HeapIndex, HeapUse, PAGE_BYTES};
+
+const ZSTD_LEVEL: i32 = 3;
+
+/// The level for a heap whose values are this many times as large. Its text then costs little per byte sent.
+const DENSE_ZSTD_LEVEL: i32 = 6;
+const DENSE_FROM_REPEATS: u64 = 8;
+
+/// A range of the old heap that was copied.
+#[derive(Debug, Clone, Copy)]
+struct Copied {
+    old_end: u64,
+    new_start: u64,
+}
+
+/// The references of a leaf column so far.
+#[derive(Debug, Default)]
+struct OpenChunk {
+    value_bytes: u64,
+    added_bytes: u64,
+    ranges: Vec<Range<u64>>,
+}
+
+/// Writes the heap of a block.
+pub(super) struct HeapWriter<'a> {
+    old: &'a Heap,
+    /// By their start in the old heap.
+    copied: BTreeMap<u64, Copied>,
+    compressor: Compressor<'static>,
+    /// The compressed pages.
+    pages: Vec<Vec<u8>>,
+    open_page: Vec<u8>,
+    /// The leaf columns of the column that is being moved.
+    open_chunks: BTreeMap<usize, OpenChunk>,
+    index: HeapIndex,
+}
+
+impl<'a> HeapWriter<'a> {
+    /// `value_bytes` is the total size of the values that refer to `old`. Errors: `Internal`.
+    pub(super) fn new(old: &'a Heap, value_bytes: u64) -> Result<Self> {
+        let is_dense = value_bytes / DENSE_FROM_REPEATS >= old.bytes();
+        let level = if is_dense { DENSE_ZSTD_LEVEL } else { ZSTD_LEVEL };
+        Ok(Self {
+            old,
+            copied: BTreeMap::new(),
+            compressor: Compressor::new(level).map_err(failed)?,
+            pages: Vec::new(),
+            open_page: Vec::new(),
+            open_chunks: BTreeMap::new(),
+            index: HeapIndex::default(),
+        })
+    }
+
+    /// Returns `array` with references to the new heap. It is a column of row group `group`, whose leaf
+    /// columns begin at `first_leaf`. Columns must come in file order. Errors: `Internal`, `Data`.
+    pub(super) fn move_values(
+        &mut self,
+        (group, first_leaf): (usize, usize),
+        field: &Field,
+        array: &ArrayRef,
+    ) -> Result<ArrayRef> {
+        let moved = replace_references(field, array, &mut *self)?;
+        for (leaf, chunk) in std::mem::take(&mut self.open_chunks) {
+            let OpenChunk { value_bytes, added_bytes, ranges } = chunk;
+            let used_bytes = merged(ranges).iter().map(|range| range.end - range.start).sum();
+            let used = HeapUse { value_bytes, used_bytes, added_bytes };
+            self.index.chunks.push(((group, first_leaf + leaf), used));
+        }
+        Ok(moved)
+    }
+
+    /// Returns the new place of the first bytes of `range`, and copies them if they have none.
+    fn place_of(&mut self, range: Range<u64>) -> Result<Range<u64>> {
+        if let Some((&old_start, copied)) = self.copied.range(..=range.start).next_back()
+            && copied.old_end > range.start
+        {
+            let start = copied.new_start + (range.start - old_start);
+            return Ok(start..start + (copied.old_end.min(range.end) - range.start));
+        }
+        let next = self.copied.range(range.clone()).next();
+        let old_end = next.map_or(range.end, |(&old_start, _)| old_start);
+        let new_start = self.index.bytes;
+        self.append(range.start..old_end)?;
+        self.copied.insert(range.start, Copied { old_end, new_start });
+        Ok(new_start..self.index.bytes)
+    }
+
+    fn append(&mut self, mut range: Range<u64>) -> Result<()> {
+        self.index.bytes += range.end - range.start;
+        while !range.is_empty() {
+            let end = range.end.min(range.start + PAGE_BYTES - self.open_page.len() as u64);
+            self.old.copy(range.start..end, &mut self.open_page)?;
+            range.start = end;
+            if self.open_page.len() as u64 == PAGE_BYTES {
+                self.end_page()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn end_page(&mut self) -> Result<()> {
+        let mut page = self.compressor.compress(&self.open_page).map_err(failed)?;
+        page.shrink_to_fit();
+        self.pages.push(page);
+        self.open_page.clear();
+        Ok(())
+    }
+
+    /// Appends the pages to `file`, whose row groups must be complete. Errors: `Internal`.
+    pub(super) fn finish<W: Write + Send>(
+        mut self,
+        file: &mut SerializedFileWriter<W>,
+    ) -> Result<HeapIndex> {
+        if !self.open_page.is_empty() {
+            self.end_page()?;
+        }
+        self.index.bounds.push(file.bytes_written() as u64);
+        for page in self.pages {
+            file.write_all(&page).map_err(failed)?;
+            self.index.bounds.push(file.bytes_written() as u64);
+        }
+        Ok(self.index)
+    }
+}
+
+impl Replacer for HeapWriter<'_> {
+    fn expected_bytes(&self, _reference: Reference<'_>) -> usize {
+        0
+    }
+
+    fn replace(&mut self, leaf: usize, reference: Reference<'_>, out: &mut Vec<u8>) -> Result<()> {
+        let mut chunk = self.open_chunks.remove(&leaf).unwrap_or_default();
+        let heap_bytes = self.index.bytes;
+        let mut writer = ReferenceWriter::new(out);
+        for mut range in reference.ranges() {
+            chunk.value_bytes += range.end - range.start;
+            chunk.ranges.push(range.clone());
+            while !range.is_empty() {
+                let place = self.place_of(range.clone())?;
+                range.start += place.end - place.start;
+                writer.push(place);
+            }
+        }
+        writer.finish();
+        chunk.added_bytes += self.index.bytes - heap_bytes;
+        self.open_chunks.insert(leaf, chunk);
+        Ok(())
+    }
+}
+
+fn failed(error: std::io::Error) -> Error {
+    Error::internal("writing the heap of a block").with_source(error)
+}
