@@ -10,7 +10,8 @@ use std::sync::Arc;
 use hashbrown::{HashMap, HashSet};
 
 use super::{
-    LogCounts, LogRecords, MARK, RECORD_TIME, SpanKey, SpanRecords, merge::SpanEvents, unite,
+    LogCounts, LogRecords, MARK, RECORD_TIME, SpanKey, SpanRecords, merge::SpanEvents,
+    put_worst_exception_last, unite,
 };
 use crate::{
     TraceId,
@@ -110,11 +111,17 @@ impl SpanBuilder {
         // comes with logged events.
         let records =
             if own.is_empty() { Vec::new() } else { self.logs.waiting.get(span.key()).events };
-        if own.iter().any(|it| it.record_time().is_some() || records.iter().any(|r| it.takes(r))) {
+        let is_changed = |event: &Event| {
+            event.record_time().is_some()
+                || records.iter().any(|record| event.takes(record) || event.outranks(record))
+        };
+        if own.iter().any(is_changed) {
             return Ok(());
         }
         let mut events = SpanEvents::of(&own, span.dropped_events);
-        self.logs.counts += events.add(self.logs.waiting.take(span.key()).unwrap_or_default());
+        let waiting = self.logs.waiting.take(span.key()).unwrap_or_default();
+        self.logs.counts += events.add(waiting.dated_at(span.start_unix_nano));
+        put_worst_exception_last(&mut events.logged.events);
         span.dropped_events = events.logged.dropped;
         let bytes = self.push_events(&events.logged.events);
         span.wire_bytes += bytes;
@@ -224,7 +231,8 @@ impl SpanBuilder {
             added += unite(&mut events.logged, SpanEvents::of(&content.events, 0).logged).attached;
             Arc::make_mut(&mut self.logs.superseded).insert(*row);
         }
-        let counts = events.add(records);
+        let start_unix_nano = set.chunks[row.0 as usize].start_unix_nano[row.1 as usize];
+        let counts = events.add(records.dated_at(start_unix_nano as u64));
         self.logs.counts += counts;
         if added + counts.attached > 0 || events.logged.dropped > dropped_before {
             self.append_copy(set, row, old, events);

@@ -6,7 +6,7 @@
 
 use super::{
     BODY, EXCEPTION_MESSAGE, EXCEPTION_STACKTRACE, EXCEPTION_TYPE, LogCounts, MARK, RECORD_KEYS,
-    RECORD_TIME, SEVERITY_NUMBER, SEVERITY_TEXT, SpanRecords, unite,
+    RECORD_TIME, SEVERITY_NUMBER, SEVERITY_TEXT, SpanRecords, put_worst_exception_last, unite,
 };
 use crate::{
     event::{Event, Pair},
@@ -80,6 +80,7 @@ impl SpanEvents {
             own[number].merge(record);
         }
         own.append(&mut logged);
+        put_worst_exception_last(&mut own);
         own
     }
 }

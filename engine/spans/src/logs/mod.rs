@@ -78,6 +78,31 @@ impl From<Vec<Event>> for SpanRecords {
     }
 }
 
+impl SpanRecords {
+    /// Dates the records that have no time at the start of their span. Unlike the time of arrival, this is
+    /// the same for a record that is resent.
+    fn dated_at(mut self, start_unix_nano: u64) -> Self {
+        for event in self.events.iter_mut().filter(|event| event.time_unix_nano == 0) {
+            event.time_unix_nano = start_unix_nano;
+        }
+        self
+    }
+}
+
+/// Moves the logged exceptions that follow a span's most severe one in front of it. Queries show the last
+/// value of an event attribute, so a harmless exception would hide the one that failed the span.
+fn put_worst_exception_last(events: &mut [Event]) {
+    let exceptions = (0..events.len()).filter(|&at| events[at].is_exception());
+    let Some(mut worst) = exceptions.max_by_key(|&at| events[at].gravity()) else { return };
+    let first_later = worst + 1;
+    for at in first_later..events.len() {
+        if events[at].is_logged() && events[worst].outranks(&events[at]) {
+            events[worst..=at].rotate_right(1);
+            worst += 1;
+        }
+    }
+}
+
 /// Orders the copies of a span by their logged events. The copy with the union of all others ranks highest.
 pub type Rank = (usize, i128, u128, i128);
 
@@ -108,6 +133,16 @@ impl Event {
     fn severity(&self) -> i64 {
         let implied = || if self.is_exception() { EXCEPTION_SEVERITY } else { DEFAULT_SEVERITY };
         self.integer(SEVERITY_NUMBER).unwrap_or_else(implied)
+    }
+
+    /// Returns the severity of an exception, where all that can fail a span are equal.
+    fn gravity(&self) -> i64 {
+        self.severity().min(EXCEPTION_SEVERITY)
+    }
+
+    /// Returns true if both events are exceptions, and `other` is more harmless.
+    fn outranks(&self, other: &Self) -> bool {
+        self.is_exception() && other.is_exception() && self.gravity() > other.gravity()
     }
 
     /// Returns true if both events are the same record. A resent record may have another [`MARK`], and

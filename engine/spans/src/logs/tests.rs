@@ -69,7 +69,7 @@ fn each_order_of_records_copies_and_snapshots_gives_the_same_span() {
     let mut random = Random::new(seed("each_order_of_records_copies_and_snapshots"));
     for case in 0..60 {
         let count = if case % 10 == 0 { 200 } else { 1 + random.below(6) };
-        let all: Vec<_> = (0..count).map(|time| logged(time, random.pick(&[13, 17]))).collect();
+        let all: Vec<_> = (1..=count).map(|time| logged(time, random.pick(&[13, 17]))).collect();
         let (mut builder, mut records) = (SpanBuilder::default(), all.clone());
         let mut copies = 1 + random.below(3);
         let has_resends = case % 20 != 0;
