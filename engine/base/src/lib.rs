@@ -7,6 +7,7 @@
 //! | [`clock`], [`time`] | the time of day and its text; windows and intervals of queries |
 //! | [`conventions`] | OpenTelemetry's semantic conventions |
 //! | [`determinism`] | random ids and blocking work, which a simulation can control |
+//! | [`log_throttle`] | bounds log lines whose number the senders decide |
 //! | [`memory`] | reservations of memory, reused buffers |
 //! | [`allocator`] | how much freed memory the process keeps |
 //! | [`cache`] | a cache in memory that counts hits, misses and evictions |
@@ -26,6 +27,7 @@ pub mod clock;
 pub mod conventions;
 pub mod determinism;
 pub mod error;
+pub mod log_throttle;
 pub mod memory;
 pub mod messages;
 pub mod metrics;

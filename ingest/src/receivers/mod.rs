@@ -20,7 +20,7 @@
 //! | [`encoding`] | decompresses requests, up to a size limit |
 //! | `size_limit` | reports requests above that limit |
 //! | `refusals` | counts refused requests by reason |
-//! | `reporter`, `log_throttle` | log refused data, with its tenant and the setting that helps |
+//! | `reporter` | logs refused data, with its tenant and the setting that helps |
 //! | `saturation` | warns about exporters that need batching |
 //! | [`cors`] | which web pages may send traces |
 //! | [`endpoints`] | tells clients the right port and path if they used a wrong one |
@@ -40,7 +40,6 @@ mod grpc;
 mod grpc_body;
 pub mod jaeger;
 pub mod json;
-mod log_throttle;
 pub mod opencensus;
 pub mod otel_arrow;
 pub mod otlp;

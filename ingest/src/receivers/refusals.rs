@@ -10,12 +10,13 @@ use axum::{
 use prometheus::{IntCounter, IntCounterVec, Registry};
 use skein_base::{
     error::{ErrorKind, Result},
+    log_throttle::LogThrottle,
     metrics::Register,
 };
 use skein_net::{Client, Gate, Pass};
 use tonic::{Code, Status};
 
-use super::{Refusal, log_throttle::LogThrottle, reporter::Reporter, size_limit, tenant};
+use super::{Refusal, reporter::Reporter, size_limit, tenant};
 use crate::distributor::is_rate_limit;
 
 /// The protocol of a request, which decides what its client retries.

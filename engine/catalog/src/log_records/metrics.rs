@@ -1,13 +1,19 @@
 //! Counts what becomes of log records. Ingestion and compaction register the same metrics, each with its
 //! own value of the label `stage`.
 
+use std::{sync::Arc, time::Duration};
+
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 use skein_base::{
     error::{Error, Result},
+    log_throttle::LogThrottle,
     metrics::{Register, TenantLabels},
     tenant::TenantId,
 };
 use skein_spans::logs::LogCounts;
+
+/// The least time between two log lines about one reason and tenant.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Why a log record does not become an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +52,29 @@ impl Dropped {
             Self::SpanNotFound => "span_not_found",
         }
     }
+
+    /// Returns what the log says about records that were acknowledged and then dropped. None if nothing is
+    /// lost, or if the receiver or the flush has a line of its own.
+    fn explanation(self) -> Option<&'static str> {
+        match self {
+            Self::TooMany => Some(
+                "their spans have too many; raise the override ingestion.log_events.min_severity",
+            ),
+            Self::TraceErased => Some("their traces were deleted"),
+            Self::MemoryLimit => Some(
+                "too many wait for their spans; raise memory.limit_bytes, or the override \
+                 ingestion.log_events.min_severity",
+            ),
+            Self::SpanNotFound => {
+                Some("their spans did not arrive within an hour, as is usual behind a tail sampler")
+            }
+            Self::NoSpanId
+            | Self::NotSampled
+            | Self::BelowSeverity
+            | Self::Duplicate
+            | Self::StoreDenied => None,
+        }
+    }
 }
 
 /// The metrics of log records. Clones share their values.
@@ -55,6 +84,7 @@ pub struct LogRecordMetrics {
     attached: IntCounterVec,
     dropped: IntCounterVec,
     waiting: IntGaugeVec,
+    throttle: Arc<LogThrottle>,
 }
 
 impl LogRecordMetrics {
@@ -68,6 +98,7 @@ impl LogRecordMetrics {
         let waiting = options("skein_log_records_waiting", "Log records that wait for their spans");
         Ok(Self {
             tenants: TenantLabels::new("__overflow__"),
+            throttle: Arc::default(),
             attached: registry.add(IntCounterVec::new(attached, &["tenant"]).map_err(failed)?)?,
             dropped: registry
                 .add(IntCounterVec::new(dropped, &["reason", "tenant"]).map_err(failed)?)?,
@@ -75,11 +106,18 @@ impl LogRecordMetrics {
         })
     }
 
-    /// Counts dropped records.
+    /// Counts dropped records, and logs the reason now and then.
     pub fn add_dropped(&self, tenant: &TenantId, reason: Dropped, records: u64) {
-        if records > 0 {
-            let labels = [reason.label(), self.tenants.label(tenant.as_str())];
-            self.dropped.with_label_values(&labels).inc_by(records);
+        if records == 0 {
+            return;
+        }
+        let labels = [reason.label(), self.tenants.label(tenant.as_str())];
+        self.dropped.with_label_values(&labels).inc_by(records);
+        if let Some(explanation) = reason.explanation()
+            && self.throttle.is_due([reason.label(), "stored"], Some(tenant), LOG_INTERVAL)
+        {
+            let reason = reason.label();
+            tracing::info!(%tenant, reason, records, "dropped log records: {explanation}");
         }
     }
 

@@ -3,17 +3,18 @@
 use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
-use skein_base::{clock::Stopwatch, tenant::TenantId};
+
+use crate::{clock::Stopwatch, tenant::TenantId};
 
 /// The most tenants that get a line about one topic in one interval. Senders can invent tenants.
 const TENANTS_MAX: usize = 20;
 
-/// A reason and a transport.
-pub(super) type Topic = [&'static str; 2];
+/// A reason, and the transport or stage that it concerns.
+pub type Topic = [&'static str; 2];
 
 /// When each topic was last logged for which tenant.
 #[derive(Debug, Default)]
-pub(super) struct LogThrottle(Mutex<HashMap<Topic, Vec<Logged>>>);
+pub struct LogThrottle(Mutex<HashMap<Topic, Vec<Logged>>>);
 
 #[derive(Debug)]
 struct Logged {
@@ -23,12 +24,7 @@ struct Logged {
 
 impl LogThrottle {
     /// Returns true if `topic` is to be logged now, which is once per `interval` and tenant.
-    pub(super) fn is_due(
-        &self,
-        topic: Topic,
-        tenant: Option<&TenantId>,
-        interval: Duration,
-    ) -> bool {
+    pub fn is_due(&self, topic: Topic, tenant: Option<&TenantId>, interval: Duration) -> bool {
         let mut topics = self.0.lock();
         let recent = topics.entry(topic).or_default();
         recent.retain(|logged| logged.since.elapsed() < interval);
