@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use skein_base::tenant::TenantId;
 use skein_intake::rules::Rules;
 
-/// The default size limit of an OTLP request, and the default burst. A collector with a backlog
-/// merges 8,192 spans or more into a batch, and drops the batch if it is rejected for its size.
-pub const REQUEST_BYTES_DEFAULT: u64 = 32 << 20;
+/// The default size limit of an OTLP request, and the default burst. OTLP recommends it for
+/// clients and servers alike, and a client drops a batch that is rejected for its size.
+pub const REQUEST_BYTES_DEFAULT: u64 = 64 << 20;
 
 /// At this number of buckets, full ones are dropped, because a full bucket is the same as a new
 /// one. If none is full, all are dropped, and each tenant gets a new burst.

@@ -74,7 +74,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a request is refused, the server still reads its body, up to this number of bytes and for at
 /// most [`REFUSED_TIMEOUT`]. Otherwise, a client that still writes when its connection or stream is
 /// closed might never see the answer.
-const REFUSED_BYTES_MAX: usize = 32 << 20;
+const REFUSED_BYTES_MAX: usize = 64 << 20;
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replaces [`REFUSED_TIMEOUT`] for HTTP/2. It is shorter, because the client of a streaming call

@@ -134,16 +134,16 @@ fn bad_http_requests_are_refused_with_the_right_status() {
         &[400],
     );
 
-    // The limit of 32 MiB holds for the body on the wire and for what it unpacks to.
+    // The limit of 64 MiB holds for the body on the wire and for what it unpacks to.
     let mut large = good();
     large.resource_spans[0].scope_spans[0].spans[0].attributes =
-        vec![attribute("large", Value::BytesValue(vec![1; 33 << 20]))];
-    check("body over the limit", &[("Content-Type", PROTOBUF)], large.encode_to_vec(), &[400, 413]);
+        vec![attribute("large", Value::BytesValue(vec![1; 65 << 20]))];
+    check("body over the limit", &[("Content-Type", PROTOBUF)], large.encode_to_vec(), &[413]);
     check(
         "body that unpacks over the limit",
         &[("Content-Type", PROTOBUF), ("Content-Encoding", "gzip")],
         gzip(&large.encode_to_vec()),
-        &[400, 413],
+        &[413],
     );
 
     for (what, trace, span) in [
@@ -330,8 +330,8 @@ fn bad_grpc_requests_are_refused_with_the_right_code() {
     assert!(message.starts_with("no org id: the X-Scope-OrgID header"), "{message}");
     let mut large = good();
     large.resource_spans[0].scope_spans[0].spans[0].attributes =
-        vec![attribute("large", Value::BytesValue(vec![1; 33 << 20]))];
-    assert!(code(TENANT, large).is_err(), "over the limit of 32 MiB");
+        vec![attribute("large", Value::BytesValue(vec![1; 65 << 20]))];
+    assert!(code(TENANT, large).is_err(), "over the limit of 64 MiB");
     assert_eq!(code(TENANT, ExportTraceServiceRequest::default()), Ok(()), "nothing is accepted");
     assert!(wait(client.trace(TENANT, [1; 16])).is_none(), "nothing of a refused request is kept");
 }

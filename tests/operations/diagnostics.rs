@@ -14,7 +14,7 @@ fn the_limits_of_a_tenant_show_what_it_inherits() {
         "compactor": { "compaction": { "block_retention": "720h" } },
         "query_frontend": { "search": { "max_duration": "5h" }, "metrics": { "max_duration": "3h" } },
         "overrides": { "defaults": {
-            "read": { "max_search_duration": "2h" }, "ingestion": { "rate_limit_bytes": 50_000_000 },
+            "read": { "max_search_duration": "2h" }, "ingestion": { "rate_limit_bytes": 90_000_000 },
         } },
     }));
     let text = wait(server.client().get("", "/status/overrides/shop", &[])).text();
@@ -24,7 +24,7 @@ fn the_limits_of_a_tenant_show_what_it_inherits() {
         "max_metrics_duration: 0s # effective 3h0m0s,",
         "collection_interval: 0s # effective 15s,",
         "ingestion_time_range_slack: 0s # effective 1h0m0s,",
-        "burst_size_bytes: 0 # effective 50000000\n",
+        "burst_size_bytes: 0 # effective 90000000\n",
         "max_search_duration: 2h0m0s\n",
     ] {
         assert!(text.contains(expected), "{expected}: {text}");

@@ -1,6 +1,6 @@
 //! OTLP over HTTP: `POST /v1/traces` and `POST /v1/logs` with protobuf or JSON, over HTTP/1.1 and HTTP/2. Status codes
-//! and messages are those of Tempo's receiver, which is the OpenTelemetry collector's. So a body
-//! that is too large gets 400, although 413 would fit better.
+//! and messages are those of Tempo's receiver, which is the OpenTelemetry collector's. The exception
+//! is a body that is too large, for which OTLP requires 413.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use super::{
     endpoints::{self, Endpoints},
     json,
     refusals::Protocol,
-    status,
+    size_limit, status,
 };
 use crate::distributor::Source;
 
@@ -201,10 +201,12 @@ fn refused(media_type: MediaType, refusal: &Refusal) -> Response {
         MediaType::Protobuf => status.encode_to_vec(),
         MediaType::Json => status::to_json(&status, refusal.retry_after),
     };
-    let mut response = endpoints::with_reason(
-        respond(status::http(&refusal.error), media_type, body),
-        &status.message,
-    );
+    let code = if size_limit::is_large_body(&refusal.error) {
+        StatusCode::PAYLOAD_TOO_LARGE
+    } else {
+        status::http(&refusal.error)
+    };
+    let mut response = endpoints::with_reason(respond(code, media_type, body), &status.message);
     if let Some(after) = refusal.retry_after
         && matches!(
             response.status(),

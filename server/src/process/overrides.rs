@@ -430,7 +430,7 @@ mod tests {
         let of = |id| overrides.ingestion(&tenant(id));
         assert_eq!((of("a").rate_limit_bytes, of("a").burst_size_bytes), (5, 6));
         assert_eq!(of("b").rate_limit_bytes, u64::MAX);
-        assert_eq!((of("c").rate_limit_bytes, of("c").burst_size_bytes), (7, 32 << 20));
+        assert_eq!((of("c").rate_limit_bytes, of("c").burst_size_bytes), (7, 64 << 20));
     }
 
     #[tokio::test]

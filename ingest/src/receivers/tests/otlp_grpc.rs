@@ -69,11 +69,11 @@ async fn grpc_message_above_the_limit_is_exhausted_also_when_compressed() {
 }
 
 #[tokio::test]
-async fn grpc_default_limit_is_32_mebibytes() {
+async fn grpc_default_limit_is_64_mebibytes() {
     let fixture = serve(false).await;
-    fixture.export(request_named(&"x".repeat((32 << 20) - 100)), &[], None).await.unwrap();
+    fixture.export(request_named(&"x".repeat((64 << 20) - 100)), &[], None).await.unwrap();
     assert_eq!(
-        fixture.export(request_named(&"x".repeat(32 << 20)), &[], None).await.unwrap_err().code(),
+        fixture.export(request_named(&"x".repeat(64 << 20)), &[], None).await.unwrap_err().code(),
         Code::ResourceExhausted
     );
 }

@@ -208,13 +208,12 @@ async fn http_unknown_encoding_and_undecodable_bodies_are_400() {
     assert_eq!(fixture.requests(), []);
 }
 
-/// Tempo answers 400, too, although 413 would fit better.
 #[tokio::test]
-async fn http_body_above_the_limit_is_400_compressed_or_not() {
+async fn http_body_above_the_limit_is_413_compressed_or_not() {
     let settings = OtlpSettings { http_body_bytes_max: 10_000, ..OtlpSettings::default() };
     let fixture = serve_with(settings, IngestionLimits::default()).await;
     let too_large = request_named(&"x".repeat(10_000));
-    let expected = (400, 3, "http: request body too large".to_string());
+    let expected = (413, 3, "http: request body too large".to_string());
     assert_eq!(fixture.post(PROTOBUF, too_large.clone()).await.proto_status(), expected);
     let headers = [("content-type", PROTOBUF), ("content-encoding", "gzip")];
     assert_eq!(
@@ -232,15 +231,15 @@ async fn http_body_above_the_limit_is_400_compressed_or_not() {
 }
 
 #[tokio::test]
-async fn http_default_limit_is_32_mebibytes() {
+async fn http_default_limit_is_64_mebibytes() {
     let fixture = serve(false).await;
     assert_eq!(
-        fixture.post(PROTOBUF, request_named(&"x".repeat((32 << 20) - 100))).await.status,
+        fixture.post(PROTOBUF, request_named(&"x".repeat((64 << 20) - 100))).await.status,
         StatusCode::OK
     );
     assert_eq!(
-        fixture.post(PROTOBUF, request_named(&"x".repeat(32 << 20))).await.status,
-        StatusCode::BAD_REQUEST
+        fixture.post(PROTOBUF, request_named(&"x".repeat(64 << 20))).await.status,
+        StatusCode::PAYLOAD_TOO_LARGE
     );
 }
 
