@@ -48,7 +48,12 @@ impl Health for ProcessHealth {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let first = self.status(&request.get_ref().service)?;
+        let Ok(first) = self.status(&request.get_ref().service) else {
+            // Unlike `Check`, the protocol keeps this call open, as the service might appear later.
+            let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
+            let responses = stream::iter([unknown]).chain(stream::pending());
+            return Ok(Response::new(responses.map(Ok).boxed()));
+        };
         let changes = stream::unfold((self.clone(), first), |(health, last)| async move {
             loop {
                 tokio::time::sleep(WATCH_PERIOD).await;
