@@ -713,6 +713,13 @@ paths:
       responses:
         "200": { description: Success., content: { application/json: { schema: { $ref: "#/components/schemas/JaegerResponse" } } } }
         default: { $ref: "#/components/responses/JsonError" }
+  /jaeger/api/v3/capabilities:
+    get:
+      tags: [jaeger]
+      summary: The kinds of searches that Jaeger's API v3 supports here
+      operationId: jaegerV3Capabilities
+      responses:
+        "200": { description: "`search`, with each supported capability set to true." }
   /jaeger/api/v3/services:
     get:
       operationId: jaegerV3Services

@@ -64,6 +64,7 @@ pub(crate) fn old_routes(prefix: &str) -> Router<Arc<Frontend>> {
 pub(crate) fn v3_routes(prefix: &str) -> Router<Arc<Frontend>> {
     let api = |path: &str| format!("{prefix}/api/v3{path}");
     Router::new()
+        .route(&api("/capabilities"), get(v3::capabilities))
         .route(&api("/services"), get(v3::services))
         .route(&api("/operations"), get(v3::operations))
         .route(&api("/traces"), get(v3::search))

@@ -118,13 +118,9 @@ impl Search {
         };
         let (limit, wants_all) = match limit {
             Limit::Default => (DEFAULT_LIMIT.min(limit_max), false),
-            Limit::All => (limit_max.saturating_add(1), true),
             Limit::AtMost(limit) if limit <= limit_max => (limit, false),
-            Limit::AtMost(limit) => {
-                return Err(Error::invalid(format!(
-                    "limit {limit} exceeds max limit {limit_max} (query_frontend.search.max_result_limit)"
-                )));
-            }
+            // Scripts write a huge limit to get all traces, which is fine while they are few enough.
+            Limit::All | Limit::AtMost(_) => (limit_max.saturating_add(1), true),
         };
         Ok(Self { filters, query, starts: start..=end, window, limit: limit as usize, wants_all })
     }

@@ -38,6 +38,14 @@ const START_MAX: &[&str] = &["query.startTimeMax", "query.start_time_max"];
 const DEPTH: &[&str] =
     &["query.searchDepth", "query.search_depth", "query.numTraces", "query.num_traces"];
 
+/// Tells Jaeger's UI which searches it may offer. Those that are not named are not supported.
+pub(super) async fn capabilities(
+    State(frontend): State<Arc<Frontend>>,
+) -> Result<Response, HttpError> {
+    let search = json!({ "withoutServiceName": true, "sameSpanConjunction": true });
+    Ok(list(&frontend, "search", &search, &[])?)
+}
+
 pub(super) async fn services(
     State(frontend): State<Arc<Frontend>>,
     Extension(tenants): Extension<Tenants>,

@@ -115,13 +115,16 @@ fn limits_hold_and_cut_nothing_in_silence() {
     assert_eq!(ids(&get(&server, "traces")), [1, 2, 3]);
     assert_eq!(get(&server, "traces?tag=error:true")["data"], json!([]));
     assert_eq!(get(&server, "dependencies")["data"][0]["callCount"], 4);
-    refused(&server, "traces?limit=4", 400, "exceeds max limit 3");
+    refused(&server, "traces?limit=4", 400, "more than 3 traces match");
+    let recent = format!("traces?limit=999999&start={}", (now - 5 * HOUR / 2) / 1000);
+    assert_eq!(ids(&get(&server, &recent)), [1, 2]);
     refused(&server, "traces?limit=0", 400, "more than 3 traces match");
     refused(&server, "traces?start=1", 400, "exceeds 12h");
     refused(&server, "dependencies?lookback=86400000", 400, "exceeds 12h");
     refused(&server, &format!("v3/traces?{DAY}"), 400, "exceeds 12h");
     let hour = DAY.replace("15T00", "14T01");
-    refused(&server, &format!("v3/trace-summaries?{hour}&query.searchDepth=4"), 400, "max limit 3");
+    let none = get(&server, &format!("v3/trace-summaries?{hour}&query.searchDepth=4"));
+    assert_eq!(none["summaries"], json!([]));
     refused(&server, &format!("traces?operation={}", "a".repeat(10_000)), 400, "maximum size");
     let tags = |count| (0..count).map(|at| format!("&tag=a{at}:1")).collect::<String>();
     assert_eq!(get(&server, &format!("traces?{}", tags(50)))["data"], json!([]));
