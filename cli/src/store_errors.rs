@@ -17,14 +17,15 @@ pub fn explain(error: &str) -> Option<String> {
         text.push_str(detail.lines().next().unwrap_or_default().trim_end_matches('.'));
     }
     text.push_str(after.trim_end());
-    if let Some(advice) = advice(code) {
+    if let Some(advice) = advice(code, before) {
         text.push_str(". ");
         text.push_str(advice);
     }
     Some(text)
 }
 
-fn advice(code: &str) -> Option<&'static str> {
+/// `request` is the library's description of the request that failed.
+fn advice(code: &str, request: &str) -> Option<&'static str> {
     Some(match code {
         "SignatureDoesNotMatch" => {
             "Check storage.trace.s3.secret_key or, if access_key is not set, \
@@ -45,7 +46,26 @@ fn advice(code: &str) -> Option<&'static str> {
         }
         "NoSuchBucket" => "Create the bucket, or check storage.trace.s3.bucket or gcs.bucket_name",
         "ContainerNotFound" => "Create the container, or check storage.trace.azure.container_name",
-        "AuthorizationHeaderMalformed" => "Check storage.trace.s3.region",
+        // A listing names no key, so the server has taken the bucket's name in the path for one.
+        "NoSuchKey" if request.contains("list request") => {
+            "Remove the bucket's name from storage.trace.s3.endpoint, and check forcepathstyle"
+        }
+        "InvalidBucketName" => {
+            "Write only the name in storage.trace.s3.bucket, without s3:// or a path; a path \
+             belongs in prefix"
+        }
+        "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion" => {
+            "Check storage.trace.s3.region"
+        }
+        "PermanentRedirect" | "TemporaryRedirect" => {
+            "Set storage.trace.s3.endpoint and region to those of the bucket"
+        }
+        "InvalidURI" | "InvalidUri" => {
+            "Check storage.trace.s3.endpoint and forcepathstyle, or storage.trace.azure.endpoint_suffix"
+        }
+        "KMS.NotFoundException" | "KMS.DisabledException" => {
+            "Check storage.trace.s3.sse.kms_key_id"
+        }
         "RequestTimeTooSkewed" => "Correct the system clock",
         _ => return None,
     })

@@ -94,11 +94,18 @@ impl Proxy {
     fn of(environment: &Environment, variables: [&'static str; 2]) -> Option<Self> {
         let (variable, value) =
             variables.into_iter().find_map(|name| Some((name, environment.get(name)?)))?;
+        // Go's standard library prefers the upper case, and its newer `x/net` the lower one.
+        let [_, lower] = variables;
+        if environment.get(lower).is_some_and(|other| other != value) {
+            tracing::warn!("{lower} is ignored: {variable} is set to another proxy");
+        }
         let scheme = if value.contains("://") { "" } else { "http://" };
         let url = Url::parse(&format!("{scheme}{}", value.trim())).ok();
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
         if url.is_none() {
-            tracing::warn!("{variable} is ignored: it must be a URL such as http://proxy:3128");
+            tracing::warn!(
+                "{variable} is ignored: it must be a URL such as http://proxy:3128; SOCKS is not supported"
+            );
         }
         Some(Self { variable, url: url? })
     }
