@@ -119,6 +119,7 @@ const GENERATOR_OVERRIDES: Node = Section(&[
             (
                 "service_graphs",
                 Section(&[
+                    ("max_items", Key(Integer)),
                     ("histogram_buckets filter_policies", Key(Free)),
                     ("dimensions peer_attributes database_name_attributes", Key(Texts)),
                     (

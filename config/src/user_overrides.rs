@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_may_set_every_key_of_the_processors() {
+    fn a_tenant_may_set_every_key_of_the_processors_but_the_limit_of_memory() {
         use serde_json::{from_value, json, to_value};
         let values = to_value(skein_generator::settings::ProcessorSettings::default()).unwrap();
         let mut all = to_value(ProcessorOverrides::default()).unwrap();
@@ -349,8 +349,13 @@ mod tests {
                 *value = values[processor][key].clone();
             }
         }
-        let own: UserLimits =
-            from_value(json!({ "metrics_generator": { "processor": all } })).unwrap();
+        let read = |keys: &serde_json::Value| {
+            from_value::<UserLimits>(json!({ "metrics_generator": { "processor": keys } }))
+        };
+        assert!(read(&all).is_err_and(|error| error.to_string().contains("`max_items`")));
+        all["service_graphs"].as_object_mut().unwrap().remove("max_items");
+        let own = read(&all).unwrap();
+        all["service_graphs"]["max_items"] = json!(null);
         assert_eq!(to_value(own.over(&GeneratorOverrides::default()).processor).unwrap(), all);
     }
 }

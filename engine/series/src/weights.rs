@@ -105,6 +105,10 @@ fn weights_of_sampler(
 /// or if it is malformed. Source: OpenTelemetry specification, "TraceState: Probability Sampling".
 pub fn of_tracestate(state: &str) -> Option<Weight> {
     let own = state.split(',').find_map(|member| member.trim().strip_prefix("ot="))?;
+    // The span was kept outside the sample, so its threshold does not apply.
+    if own.split(';').any(|pair| pair == "zc:1") {
+        return Some(Weight::ONE);
+    }
     let digits = own.split(';').find_map(|pair| pair.strip_prefix("th:"))?;
     if digits.is_empty()
         || digits.len() > THRESHOLD_DIGITS

@@ -208,12 +208,15 @@ impl ServiceGraphs {
         budget: &mut Budget,
         now_unix_milli: i64,
     ) {
+        // The side that was not traced took about as long as the other. Zero would lower its percentiles.
         let virtual_node = if edge.client == EMPTY && edge.is_root {
+            edge.client_seconds = edge.server_seconds;
             edge.client =
                 if edge.peer == EMPTY { texts.number(USER.as_bytes()) } else { edge.peer };
             Side::Client
         } else if edge.server == EMPTY && edge.peer != EMPTY {
             edge.server = edge.peer;
+            edge.server_seconds = edge.client_seconds;
             Side::Server
         } else {
             self.counts.expired += 1;
@@ -360,6 +363,9 @@ impl ServiceGraphs {
         budget: &mut Budget,
         now_unix_milli: i64,
     ) {
+        if edge.weight == 0.0 {
+            return;
+        }
         let connection_type = ConnectionType::LABELS[edge.connection_type as usize];
         let virtual_node = match virtual_node {
             Some(Side::Client) if self.settings.enable_virtual_node_label => "client",

@@ -299,6 +299,9 @@ impl Processor for SpanMetrics {
                 self.filtered += 1;
                 continue;
             }
+            if self.weights.is_zero(spans, row) {
+                continue;
+            }
             for (value, source) in key.iter_mut().zip(&self.sources) {
                 *value = match source {
                     Source::Service => resource.service,

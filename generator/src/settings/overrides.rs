@@ -127,6 +127,7 @@ overrides! {
 overrides! {
     /// `overrides.defaults.metrics_generator.processor.service_graphs`.
     ServiceGraphsOverrides over ServiceGraphsSettings {
+        max_items: usize,
         histogram_buckets: Vec<f64>,
         dimensions: Vec<String>,
         enable_client_server_prefix: bool,

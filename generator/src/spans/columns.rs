@@ -406,9 +406,13 @@ fn missing_status_bytes(span: &SpanFields<'_>) -> usize {
 
 /// Returns how many spans a sampled one stands for, given the sampling threshold in its trace state
 /// (OpenTelemetry, "TraceState: Probability Sampling"): `ot=th:8` says that half were dropped.
+/// `ot=zc:1` marks a span that was kept outside the sample, and stands for none.
 fn tracestate_weight(trace_state: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(trace_state).ok()?;
     let member = text.split(',').find_map(|member| member.trim().strip_prefix("ot="))?;
+    if member.split(';').any(|part| part == "zc:1") {
+        return Some(0.0);
+    }
     let digits = member.split(';').find_map(|part| part.strip_prefix("th:"))?;
     if digits.is_empty() || digits.len() > 14 {
         return None;
@@ -447,6 +451,12 @@ impl Weights {
         let Some(at) = self.ratio else { return 1.0 };
         let of_resource = || weight_of(resources.get(spans.resource[row]).ratios[at]);
         weight_of(spans.ratio(row, at)).or_else(of_resource).unwrap_or(1.0)
+    }
+
+    /// Returns true if the span in `row` must not be counted at all.
+    #[inline]
+    pub fn is_zero(&self, spans: &SpanColumns, row: usize) -> bool {
+        self.tracestate && spans.tracestate_weight[row] == Some(0.0)
     }
 }
 
