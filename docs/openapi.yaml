@@ -715,11 +715,15 @@ paths:
         default: { $ref: "#/components/responses/JsonError" }
   /jaeger/api/v3/capabilities:
     get:
-      tags: [jaeger]
-      summary: The kinds of searches that Jaeger's API v3 supports here
       operationId: jaegerV3Capabilities
+      tags: [Jaeger]
+      summary: List the supported kinds of searches
+      parameters: [{ $ref: "#/components/parameters/tenant" }]
       responses:
-        "200": { description: "`search`, with each supported capability set to true." }
+        "200":
+          description: Success.
+          content: { application/json: { schema: { type: object, properties: { search: { type: object } } } } }
+        default: { $ref: "#/components/responses/JsonError" }
   /jaeger/api/v3/services:
     get:
       operationId: jaegerV3Services

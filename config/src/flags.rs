@@ -128,8 +128,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("storage.trace.azure.endpoint", "storage.trace.azure.endpoint_suffix"),
 ];
 
-/// Tempo's flags that have no key. An entry that ends with a dot stands for all flags that begin
-/// with it.
+/// Tempo's flags that have no key. An entry that ends with a dot or a dash stands for all flags that
+/// begin with it.
 const WITHOUT_KEY: &[&str] = &[
     "mem-ballast-size-mbs",
     "mutex-profile-fraction",
@@ -139,6 +139,37 @@ const WITHOUT_KEY: &[&str] = &[
     "backend-scheduler.",
     "backend-worker.",
     "memberlist.",
+    // The generator's Kafka client.
+    "metrics-generator.address",
+    "metrics-generator.api-versions-max-version",
+    "metrics-generator.auto-create-topic-",
+    "metrics-generator.client-",
+    "metrics-generator.consumer-group",
+    "metrics-generator.consumer-group-",
+    "metrics-generator.dial-timeout",
+    "metrics-generator.disable-kafka-telemetry",
+    "metrics-generator.instance-availability-zone",
+    "metrics-generator.last-produced-offset-retry-timeout",
+    "metrics-generator.max-consumer-lag-at-startup",
+    "metrics-generator.max-decompress-batch-bytes",
+    "metrics-generator.producer-",
+    "metrics-generator.sasl-",
+    "metrics-generator.target-consumer-lag-at-startup",
+    "metrics-generator.tls-",
+    "metrics-generator.topic",
+    "metrics-generator.write-timeout",
+    // Tempo registers these without a dot after the component.
+    "backend-schedulerbackend-scheduler.",
+    "generatorconsul.",
+    "generatoretcd.",
+    "generatormulti.",
+    "generatorprefix",
+    "generatorstore",
+    "live-storeconsul.",
+    "live-storeetcd.",
+    "live-storemulti.",
+    "live-storeprefix",
+    "live-storestore",
 ];
 
 /// The effect of the flags in [`WITHOUT_KEY`].
@@ -299,7 +330,7 @@ fn target(name: &str) -> Option<Target> {
     }
     key(&name).or_else(|| {
         let is_known = WITHOUT_KEY.iter().any(|known| {
-            if known.ends_with('.') { name.starts_with(known) } else { name == *known }
+            if known.ends_with(['.', '-']) { name.starts_with(known) } else { name == *known }
         });
         is_known.then_some(Target::WithoutEffect(&NOTHING_TO_SET))
     })

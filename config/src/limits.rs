@@ -104,6 +104,7 @@ impl LimitsSection {
             shared_rate_bytes: 0,
             retry_info_enabled: self.ingestion.retry_info_enabled,
             shard_size: u32::try_from(self.ingestion.tenant_shard_size).unwrap_or(u32::MAX),
+            creation_grace_period: self.ingestion.creation_grace_period,
             log_severity_min: logs.enabled.then_some(logs.min_severity as i32),
         }
     }
@@ -127,6 +128,8 @@ impl LimitsSection {
             max_search_duration: self.read.max_search_duration,
             max_metrics_duration: self.read.max_metrics_duration,
             left_pad_trace_ids: self.read.left_pad_trace_ids,
+            metrics_extrapolate: self.read.metrics_extrapolate,
+            span_pruning_enabled: self.read.span_pruning_enabled,
         }
     }
 }
@@ -168,6 +171,9 @@ pub struct IngestionSection {
     /// The number of ingesters that get the spans of the tenant. 0 means one per 5,000 spans a
     /// second. In Tempo, 0 means all.
     pub tenant_shard_size: u64,
+    /// How far in the future a span may start or end. 0 means no limit, and is the default in Skein.
+    #[serde(with = "go_duration")]
+    pub creation_grace_period: Duration,
     /// Which log records become events of their spans.
     pub log_events: LogEventsSection,
     /// What is dropped, hashed or redacted. Unlike the other keys, the rules of an entry are added to
@@ -208,6 +214,7 @@ impl Default for IngestionSection {
             rate_strategy: RateStrategy::Local,
             retry_info_enabled: true,
             tenant_shard_size: 0,
+            creation_grace_period: Duration::ZERO,
             log_events: LogEventsSection::default(),
             rules: Rules::default(),
         }
@@ -240,6 +247,10 @@ pub struct ReadSection {
     pub max_condition_groups_per_tag_query: usize,
     /// Whether trace ids in search answers always have 32 digits.
     pub left_pad_trace_ids: bool,
+    /// Whether metrics queries without the hint `extrapolate` count sampled spans by their weights.
+    pub metrics_extrapolate: bool,
+    /// Replaces `query_frontend.trace_by_id.span_pruning_enabled_by_default`, if it is set.
+    pub span_pruning_enabled: Option<bool>,
     /// The most rows in the answer to a SQL statement.
     pub max_sql_rows: u64,
     /// The most bytes in the values of that answer.
@@ -261,6 +272,8 @@ impl Default for ReadSection {
             max_bytes_per_tag_values_query: limits.max_bytes_per_tag_values_query,
             max_condition_groups_per_tag_query: limits.max_condition_groups_per_tag_query,
             left_pad_trace_ids: limits.left_pad_trace_ids,
+            metrics_extrapolate: limits.metrics_extrapolate,
+            span_pruning_enabled: limits.span_pruning_enabled,
             max_sql_rows: 100_000_000,
             max_sql_bytes: 32 << 30,
             max_sql_duration: Duration::from_secs(300),

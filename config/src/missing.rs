@@ -63,7 +63,6 @@ const FUNCTIONS: &[(&str, &str, &str)] = &[
         "",
         "traces are not fetched from another system; add it to Grafana as a second data source",
     ),
-    ("trace_by_id.span_pruning_enabled", "", "traces are always returned with all their spans"),
     (
         "search.external_endpoints search.external_backend",
         "",
@@ -118,6 +117,30 @@ const FUNCTIONS: &[(&str, &str, &str)] = &[
         "all of Skein's cipher suites are offered; restrict them on the server",
     ),
 ];
+
+/// Values that must not be ignored, because they decide where data is stored or which queries may run.
+/// Each row has the end of a key's path, the value, and the error.
+const REFUSED_VALUES: &[(&str, &str, &str)] = &[
+    (
+        "backend",
+        "s3express",
+        "S3 directory buckets are not supported; copy the blocks to a general purpose bucket, \
+         and use the backend s3",
+    ),
+    (
+        "query_budget.mode",
+        "enabled",
+        "queries cannot be limited by a budget of bytes; remove it. Tenants take turns in the query \
+         queue, and max_search_duration and max_metrics_duration limit each query",
+    ),
+];
+
+/// Returns why the key at `path` cannot have `value`, if it cannot.
+pub(super) fn refusal(path: &[String], value: &Value) -> Option<&'static str> {
+    let text = yaml::text(value)?;
+    let (end, _, error) = REFUSED_VALUES.iter().find(|(_, refused, _)| *refused == text)?;
+    path.join(".").ends_with(&format!(".{end}")).then_some(*error)
+}
 
 /// Warns about each missing function that the key or flag `name`, or a key below it, asks for.
 /// Returns true if `value` also sets something else.

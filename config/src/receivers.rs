@@ -88,7 +88,7 @@ macro_rules! http_server {
             ("response_headers", Ignored),
             ("compression_algorithms", Ignored),
             ("read_timeout read_header_timeout write_timeout idle_timeout", Key(Kind::Duration)),
-            ("transport dialer keep_alives_enabled", Ignored),
+            ("transport dialer keep_alives_enabled keepalive", Ignored),
             ("middlewares", Ignored),
             $($more),*
         ])

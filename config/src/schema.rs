@@ -1,4 +1,4 @@
-//! Every key of Tempo's configuration from version 2.8 to 3, with its effect in Skein, and the keys
+//! Every key of Tempo's configuration from version 2.8 to 3.1 and of its main branch, with its effect in Skein, and the keys
 //! that were removed between 2.0 and 2.7. [`super::walk`] checks a configuration against this tree.
 //!
 //! An entry of a section describes one key, or several keys whose names are separated by spaces.
@@ -58,7 +58,7 @@ pub enum Node {
 }
 
 use Kind::{Bool, Duration, Free, Integer, OneOf, Port, Retention, Text, Texts};
-use Node::{AlwaysOn, Key, Missing, MissingIf, MissingUnlessOff, Section, Unneeded};
+use Node::{AlwaysOn, Key, Missing, MissingIf, MissingUnlessOff, Refused, Section, Unneeded};
 
 /// The reason why keys of a cluster have no effect in a single process.
 pub const ONE_PROCESS: &str = "not needed, as all components run in one process";
@@ -75,6 +75,11 @@ const NO_ATTRIBUTION: &str = "usage is not tracked by attribute";
 const NO_TRACING: &str = "not needed, as Skein does not trace itself";
 const ALWAYS_ON: &str = "not needed, as it is always on";
 const ALL_SEARCHED: &str = "not needed, as all attributes can be searched";
+const NO_SCAN_LIMIT: &str = "queries cannot be limited by the bytes that they scan; limit their time \
+    range with max_duration or the overrides max_search_duration and max_metrics_duration, and remove this key";
+const ONLY_WITH_SCAN_LIMIT: &str = "not needed, as it only relaxes a limit on scanned bytes";
+const NO_BUDGET: &str = "queries are not counted against a budget";
+const ONLY_FOR_S3_EXPRESS: &str = "not needed, as the backend is not s3express";
 const NO_CLUSTER_CHECK: &str = "the cluster label of requests is not validated";
 
 const COMPACTION: Node = Section(&[
@@ -85,6 +90,7 @@ const COMPACTION: Node = Section(&[
         Key(Integer),
     ),
     ("max_compaction_level max_input_blocks min_input_blocks", Key(Integer)),
+    ("retention_block_concurrency", Unneeded(BY_ITSELF)),
     ("rewrite_tempo_blocks", Key(Bool)),
     ("scrub_interval", Key(Duration)),
     ("scrub_bytes_per_second scrub_requests_per_second", Key(Integer)),
@@ -228,6 +234,7 @@ pub const LIMITS: Node = Section(&[
             ("rate_limit_bytes burst_size_bytes tenant_shard_size", Key(Integer)),
             ("retry_info_enabled", Key(Bool)),
             ("rules", Key(Free)),
+            ("creation_grace_period", Key(Duration)),
             ("rate_strategy", Key(OneOf(&["local", "global"]))),
             (
                 "log_events",
@@ -253,8 +260,13 @@ pub const LIMITS: Node = Section(&[
             ("max_search_duration max_metrics_duration max_sql_duration", Key(Duration)),
             ("max_bytes_per_tag_values_query max_condition_groups_per_tag_query", Key(Integer)),
             ("max_sql_rows max_sql_bytes max_sql_memory_bytes", Key(Integer)),
-            ("left_pad_trace_ids", Key(Bool)),
-            ("span_pruning_enabled", Missing("traces are always returned with all their spans")),
+            ("left_pad_trace_ids metrics_extrapolate span_pruning_enabled", Key(Bool)),
+            ("max_search_scanned_bytes max_metrics_scanned_bytes", Refused(NO_SCAN_LIMIT)),
+            ("min_search_duration min_metrics_duration", Unneeded(ONLY_WITH_SCAN_LIMIT)),
+            (
+                "query_budget",
+                Section(&[("mode", Missing(NO_BUDGET)), ("rate burst", Unneeded(NO_BUDGET))]),
+            ),
             (
                 "span_pruning_awareness engine_bytes_tracking",
                 Missing("responses do not have this statistic"),
@@ -278,6 +290,7 @@ pub const LIMITS: Node = Section(&[
         ]),
     ),
     ("storage", Unneeded(OWN_BLOCKS)),
+    ("forwarder", Unneeded("not needed, as spans are not forwarded")),
     (
         "max_search_bytes_per_trace search_tags_allow_list search_tags_deny_list",
         Unneeded(ALL_SEARCHED),
@@ -378,6 +391,8 @@ const QUERY_FRONTEND: Node = Section(&[
                 Key(Integer),
             ),
             ("max_duration query_backend_after", Key(Duration)),
+            ("max_scanned_bytes", Refused(NO_SCAN_LIMIT)),
+            ("min_duration", Unneeded(ONLY_WITH_SCAN_LIMIT)),
             (
                 "timeout",
                 Missing("searches have no separate timeout; set query_frontend.api_timeout"),
@@ -398,6 +413,8 @@ const QUERY_FRONTEND: Node = Section(&[
             ("max_duration", Key(Duration)),
             ("max_intervals max_exemplars max_response_series partial_cache_bytes", Key(Integer)),
             ("sampling_attribute", Key(Text)),
+            ("max_scanned_bytes", Refused(NO_SCAN_LIMIT)),
+            ("min_duration", Unneeded(ONLY_WITH_SCAN_LIMIT)),
             (
                 "concurrent_jobs target_bytes_per_job query_backend_after interval exemplars streaming_shards",
                 Unneeded(BY_ITSELF),
@@ -420,7 +437,29 @@ const QUERY_FRONTEND: Node = Section(&[
     ("jaeger", Section(&[("listen_address", Key(Text)), ("max_dependency_spans", Key(Integer))])),
     ("mcp_server", Section(&[("allowed_origins", Key(Texts)), ("enabled", Key(Bool))])),
     (
-        "trace_by_id max_batch_size max_retries response_consumers weights rf1_after skip_ast_transformations",
+        "trace_by_id",
+        Section(&[
+            ("span_pruning_enabled_by_default", Key(Bool)),
+            ("span_pruning_enabled", Unneeded("not needed, as any request may ask for pruning")),
+            (
+                "query_shards concurrent_shards blocks_per_shard hedge_requests_at hedge_requests_up_to",
+                Unneeded(BY_ITSELF),
+            ),
+            ("duration_slo throughput_bytes_slo external_enabled", Unneeded(BY_ITSELF)),
+        ]),
+    ),
+    (
+        "query_tracker",
+        Section(&[
+            ("enabled", Missing("there is no page /status/active-queries")),
+            (
+                "max_queries_per_tenant max_query_text_bytes",
+                Unneeded("not needed, as active queries are not listed"),
+            ),
+        ]),
+    ),
+    (
+        "job_cost max_batch_size max_retries response_consumers weights rf1_after skip_ast_transformations",
         Unneeded(BY_ITSELF),
     ),
     ("query_shards tolerate_failed_blocks querier_forget_delay", Unneeded(BY_ITSELF)),
@@ -456,6 +495,7 @@ const S3: Node = Section(&[
         Unneeded(BY_ITSELF),
     ),
     ("part_size list_blocks_concurrency native_aws_auth_enabled", Unneeded(BY_ITSELF)),
+    ("max_idle_connections max_idle_connections_per_host", Unneeded(BY_ITSELF)),
     ("retry_max_attempts", Key(Integer)),
     ("retry_backoff_initial retry_backoff_max", Key(Duration)),
 ]);
@@ -478,13 +518,14 @@ const AZURE: Node = Section(&[
     ("use_managed_identity use_federated_token", Key(Bool)),
     ("hedge_requests_at", Key(Duration)),
     ("hedge_requests_up_to", Key(Integer)),
-    ("max_buffers buffer_size use_v2_sdk", Unneeded(BY_ITSELF)),
+    ("max_buffers buffer_size use_v2_sdk list_blocks_concurrency", Unneeded(BY_ITSELF)),
 ]);
 
 const TRACE_STORAGE: Node = Section(&[
     ("backend", Key(OneOf(&["local", "s3", "gcs", "azure"]))),
     ("local", Section(&[("path", Key(Text))])),
     ("s3", S3),
+    ("s3express", Unneeded(ONLY_FOR_S3_EXPRESS)),
     ("gcs", GCS),
     ("azure", AZURE),
     ("disk_cache", Section(&[("path", Key(Text)), ("max_bytes", Key(Integer))])),
@@ -518,6 +559,7 @@ const TRACE_STORAGE: Node = Section(&[
         "blocklist_poll_jitter_ms blocklist_poll_tolerate_consecutive_errors blocklist_poll_tolerate_tenant_failures",
         Unneeded(BY_ITSELF),
     ),
+    ("blocklist_poll_tenant_index_v2", Unneeded(OWN_BLOCKS)),
     ("empty_tenant_deletion_enabled empty_tenant_deletion_age pool", Unneeded(BY_ITSELF)),
     ("block search", Unneeded(OWN_BLOCKS)),
     (
@@ -727,6 +769,7 @@ pub const ROOT: Node = Section(&[
                             ("backend", Key(OneOf(&["local", "s3", "gcs", "azure"]))),
                             ("local", Section(&[("path", Key(Text))])),
                             ("s3", S3),
+                            ("s3express", Unneeded(ONLY_FOR_S3_EXPRESS)),
                             ("gcs", GCS),
                             ("azure", AZURE),
                             ("confirm_versioning", Unneeded(BY_ITSELF)),
@@ -774,6 +817,17 @@ pub const LEGACY_OVERRIDES: &[(&str, &str)] = &[
     ("span_pruning_awareness", "read.span_pruning_awareness"),
     ("engine_bytes_tracking", "read.engine_bytes_tracking"),
     ("unsafe_query_hints", "read.unsafe_query_hints"),
+    ("ingestion_creation_grace_period", "ingestion.creation_grace_period"),
+    ("metrics_extrapolate", "read.metrics_extrapolate"),
+    ("max_search_scanned_bytes", "read.max_search_scanned_bytes"),
+    ("max_metrics_scanned_bytes", "read.max_metrics_scanned_bytes"),
+    ("min_search_duration", "read.min_search_duration"),
+    ("min_metrics_duration", "read.min_metrics_duration"),
+    ("query_budget_mode", "read.query_budget.mode"),
+    ("query_budget_rate", "read.query_budget.rate"),
+    ("query_budget_burst", "read.query_budget.burst"),
+    ("forwarder_queue_size", "forwarder.queue_size"),
+    ("forwarder_workers", "forwarder.workers"),
     ("block_retention", "compaction.block_retention"),
     ("compaction_window", "compaction.compaction_window"),
     ("compaction_disabled", "compaction.compaction_disabled"),

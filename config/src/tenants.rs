@@ -5,6 +5,8 @@
 //! `overrides.defaults`, or those of Tempo's older flat form. An entry replaces all defaults: a
 //! key that it leaves out has the built-in value. The entry `*` is for all tenants without an
 //! entry. Only [ingestion rules](TenantLimits::rules) add up.
+//!
+//! `profiles: {<name>: {…}}` has entries that tenants share. The entry `{profile: <name>}` stands for one.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -25,6 +27,10 @@ use super::{
 
 /// The name of the entry for tenants without their own.
 pub(super) const ANY_TENANT: &str = "*";
+
+/// The section with shared entries, and the key by which a tenant's entry names one.
+const PROFILES: &str = "profiles";
+const PROFILE: &str = "profile";
 
 /// The path of the file, and how to read it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -176,12 +182,14 @@ impl TenantFile {
 fn parse(text: &str, block_retention: Duration) -> Result<TenantOverrides> {
     let mut findings = Findings::default();
     let mut tenants = BTreeMap::new();
-    let document = yaml::read(text)?;
+    let mut document = yaml::read(text)?;
     // A file is empty, or ends after its first line, while a script writes it. Without its entry,
     // a tenant may get a shorter retention. Helm charts write `null` if there are no entries.
     let is_unfinished = document.content.get("overrides").is_some_and(Value::is_null)
         && text.split_whitespace().next_back() != Some("null");
-    if document.content.is_null() || is_unfinished {
+    let has_only_profiles =
+        document.content.get(PROFILES).is_some() && document.content.get("overrides").is_none();
+    if document.content.is_null() || is_unfinished || has_only_profiles {
         return Ok(TenantOverrides { is_blank: true, ..TenantOverrides::default() });
     }
     findings.warnings.extend(
@@ -189,24 +197,18 @@ fn parse(text: &str, block_retention: Duration) -> Result<TenantOverrides> {
             .next_at_line
             .map(|line| format!("line {line}: another document begins; only the first is read")),
     );
+    let profiles = checked_profiles(walk::take(&mut document.content, PROFILES), &mut findings);
     for (key, mut entry) in entries(document.content, &mut findings) {
         let name = key.as_str().unwrap_or_default().to_owned();
-        let mut own = Findings::default();
-        if let Value::Mapping(section) = &mut entry {
-            let flat = walk::take_flat_limits(section);
-            for (name, place, value) in flat {
-                own.harmless(name, OLDER_FORM);
-                walk::set(&mut entry, &place, value);
+        let path = format!("overrides.{name}");
+        if entry.get(PROFILE).is_none() {
+            check_entry("overrides", &name, &mut entry, &mut findings);
+        } else {
+            match profile_of(&entry, &profiles) {
+                Ok(profile) => entry = profile.clone(),
+                Err(problem) => findings.errors.push(format!("{path}.{PROFILE}: {problem}")),
             }
         }
-        let path = format!("overrides.{name}");
-        walk::check_below(
-            &LIMITS,
-            &mut entry,
-            &mut vec!["overrides".to_owned(), name.clone()],
-            &mut own,
-        );
-        findings.append(without_tenant(own, &format!("{path}.")));
         match TenantId::parse(&name) {
             Ok(tenant) => drop(tenants.insert(tenant, entry)),
             Err(error) => findings.errors.push(format!("{path}: {error}")),
@@ -238,6 +240,53 @@ fn parse(text: &str, block_retention: Duration) -> Result<TenantOverrides> {
         ..warning
     });
     Ok(TenantOverrides { limits, warnings: warnings.collect(), written, is_blank: false })
+}
+
+/// Checks the limits under `name` in `section`, and converts flat keys.
+fn check_entry(section: &str, name: &str, entry: &mut Value, findings: &mut Findings) {
+    let mut own = Findings::default();
+    if let Value::Mapping(keys) = &mut *entry {
+        for (flat_name, place, value) in walk::take_flat_limits(keys) {
+            own.harmless(flat_name, OLDER_FORM);
+            walk::set(entry, &place, value);
+        }
+    }
+    walk::check_below(&LIMITS, entry, &mut vec![section.to_owned(), name.to_owned()], &mut own);
+    findings.append(without_tenant(own, &format!("{section}.{name}.")));
+}
+
+/// Returns the profiles by name, after the check of each.
+fn checked_profiles(section: Value, findings: &mut Findings) -> Mapping {
+    let mut profiles = match section {
+        Value::Mapping(profiles) => profiles,
+        Value::Null => Mapping::new(),
+        _ => {
+            findings.errors.push(format!("{PROFILES}: expected a section with named profiles"));
+            Mapping::new()
+        }
+    };
+    for (name, profile) in &mut profiles {
+        let name = name.as_str().unwrap_or_default();
+        if profile.is_null() {
+            // Its tenants would get the built-in limits, and perhaps a shorter retention.
+            findings.errors.push(format!("{PROFILES}.{name}: the profile is empty"));
+        }
+        check_entry(PROFILES, name, profile, findings);
+    }
+    profiles
+}
+
+/// Returns the profile that a tenant's entry names. Errors: what is wrong with the entry.
+fn profile_of<'a>(entry: &Value, profiles: &'a Mapping) -> Result<&'a Value, String> {
+    if entry.as_mapping().is_some_and(|keys| keys.len() > 1) {
+        return Err("an entry with a profile can have no other key; define another profile".into());
+    }
+    let name = yaml::text(&entry[PROFILE]).ok_or("expected the name of a profile")?;
+    profiles.get(&*name).ok_or_else(|| {
+        let near = walk::closest(&name, profiles.keys().filter_map(Value::as_str));
+        let hint = near.map(|near| format!(", did you mean {near}?")).unwrap_or_default();
+        format!("there is no profile '{name}'{hint}")
+    })
 }
 
 /// Removes the tenant from the keys in warnings. So the same warning is shown once and not for each

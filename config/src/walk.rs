@@ -128,6 +128,10 @@ impl Walk<'_> {
         if value.is_null() {
             return false;
         }
+        if let Some(error) = missing::refusal(path, value) {
+            self.error(path, error);
+            return false;
+        }
         match node {
             Node::Key(Kind::OneOf(_)) if is_blank(value) => return false,
             Node::Key(Kind::Free) => {
@@ -138,7 +142,7 @@ impl Walk<'_> {
                     yaml::remove_nulls(value);
                 }
             }
-            Node::Key(Kind::Duration) if is_endless_timeout(path, value) => *value = "0s".into(),
+            Node::Key(Kind::Duration) if is_switched_off(path, value) => *value = "0s".into(),
             Node::Key(kind) => match typed(*kind, value) {
                 Ok(typed) => {
                     if let (Kind::Duration, Some(nanos)) = (kind, typed.as_u64())
@@ -214,9 +218,10 @@ impl Walk<'_> {
     }
 }
 
-/// Returns true for a negative timeout of the HTTP server, which in Go means no limit.
-fn is_endless_timeout(path: &[String], value: &Value) -> bool {
-    path.last().is_some_and(|key| key.starts_with("http_server_"))
+/// Returns true for a negative duration that means no limit in Tempo: a timeout of the HTTP server, or
+/// the cutoff of queries.
+fn is_switched_off(path: &[String], value: &Value) -> bool {
+    path.last().is_some_and(|key| key.starts_with("http_server_") || key == "query_end_cutoff")
         && yaml::text(value)
             .is_some_and(|text| text.strip_prefix('-').and_then(parse_duration).is_some())
 }

@@ -91,7 +91,7 @@ pub fn text(value: &Value) -> Option<Cow<'_, str>> {
 /// As a number, the label `1.10` or the password `12e34` would change.
 const TEXT_KEYS: &str = "name node_name cluster_label external_labels headers http_headers remote_write_headers \
     username password bearer_token credentials client_id client_secret endpoint_params \
-    access_key secret_key regex replacement";
+    access_key secret_key session_name tags regex replacement";
 
 /// Like [`plain`], for the value of `key`.
 pub(super) fn plain_below(key: &str, value: Value) -> Value {

@@ -62,6 +62,8 @@ pub struct FrontendSettings {
     pub search: SearchSettings,
     /// Settings for TraceQL metrics.
     pub metrics: MetricsSettings,
+    /// `trace_by_id`.
+    pub trace_by_id: TraceByIdSettings,
     /// Settings for the tools for language models.
     pub mcp_server: McpSettings,
     /// Settings for Jaeger's query API.
@@ -88,6 +90,7 @@ impl Default for FrontendSettings {
             url_deny_list: Vec::new(),
             search: SearchSettings::default(),
             metrics: MetricsSettings::default(),
+            trace_by_id: TraceByIdSettings::default(),
             mcp_server: McpSettings::default(),
             jaeger: JaegerSettings::default(),
         }
@@ -170,6 +173,14 @@ impl Default for SearchSettings {
             max_spans_per_span_set: 100,
         }
     }
+}
+
+/// The section `query_frontend.trace_by_id`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TraceByIdSettings {
+    /// Prunes the traces of requests that have no parameter `span_pruning`.
+    pub span_pruning_enabled_by_default: bool,
 }
 
 /// The section `query_frontend.metrics`.
@@ -258,6 +269,10 @@ pub struct QueryLimits {
     pub max_metrics_duration: Duration,
     /// `left_pad_trace_ids`: trace ids in search results always have 32 digits.
     pub left_pad_trace_ids: bool,
+    /// `metrics_extrapolate`: the default of the hint `extrapolate`.
+    pub metrics_extrapolate: bool,
+    /// `span_pruning_enabled`: replaces `trace_by_id.span_pruning_enabled_by_default` if it is set.
+    pub span_pruning_enabled: Option<bool>,
 }
 
 impl Default for QueryLimits {
@@ -269,6 +284,8 @@ impl Default for QueryLimits {
             max_search_duration: Duration::ZERO,
             max_metrics_duration: Duration::ZERO,
             left_pad_trace_ids: false,
+            metrics_extrapolate: false,
+            span_pruning_enabled: None,
         }
     }
 }

@@ -10,7 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_base::{
-    clock::Stopwatch,
+    clock::{Clock, Stopwatch, SystemClock, nanos},
     error::{Error, ErrorKind, Result},
     tenant::TenantId,
 };
@@ -202,7 +202,7 @@ impl Distributor {
     async fn checked_push(
         &self,
         tenant: &TenantId,
-        payload: Payload,
+        mut payload: Payload,
         spans: u64,
         span_metrics: SpanMetrics,
     ) -> Result<PushSummary> {
@@ -224,9 +224,34 @@ impl Distributor {
             self.limiter.refund(tenant, bytes);
         })?;
 
-        let summary = self.store(tenant, payload, span_metrics, room).await?;
+        let in_future = self.remove_future_spans(tenant, &mut payload, &limits)?;
+        let mut summary = if in_future < spans {
+            self.store(tenant, payload, span_metrics, room).await?
+        } else {
+            PushSummary::default()
+        };
+        summary.rejected.in_future = in_future;
         self.metrics.traces_per_batch.observe(summary.trace_runs as f64);
         Ok(summary)
+    }
+
+    /// Applies `creation_grace_period`, and returns the number of spans that it discards.
+    fn remove_future_spans(
+        &self,
+        tenant: &TenantId,
+        payload: &mut Payload,
+        limits: &IngestionLimits,
+    ) -> Result<u64> {
+        if limits.creation_grace_period.is_zero() {
+            return Ok(0);
+        }
+        let now = SystemClock.now_unix_nano();
+        let removed =
+            payload.remove_later_spans(now.saturating_add(nanos(limits.creation_grace_period)))?;
+        if removed > 0 {
+            self.metrics.discarded_spans("too_far_in_future", tenant).inc_by(removed);
+        }
+        Ok(removed)
     }
 
     /// Returns the lowest severity of the tenant's plain log records. None if it takes no logs.

@@ -31,6 +31,8 @@ pub struct IngestionLimits {
     pub retry_info_enabled: bool,
     /// The number of ingesters that get the spans of the tenant. 0 means that its rate decides.
     pub shard_size: u32,
+    /// How far in the future a span may start or end. Zero means no limit.
+    pub creation_grace_period: Duration,
     /// The lowest severity number of the plain log records that become span events. None if the tenant
     /// takes no logs.
     pub log_severity_min: Option<i32>,
@@ -44,6 +46,7 @@ impl Default for IngestionLimits {
             shared_rate_bytes: 0,
             retry_info_enabled: true,
             shard_size: 0,
+            creation_grace_period: Duration::ZERO,
             log_severity_min: None,
         }
     }
@@ -156,6 +159,7 @@ mod tests {
         shared_rate_bytes: 0,
         retry_info_enabled: true,
         shard_size: 0,
+        creation_grace_period: Duration::ZERO,
         log_severity_min: None,
     };
 

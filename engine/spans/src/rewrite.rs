@@ -11,7 +11,7 @@ use crate::{
     builder::SpanBuilder,
     gather::OrderedSpans,
     logs::rewrite_encoded,
-    otlp::assemble::TraceAssembler,
+    otlp::{assemble::TraceAssembler, decode::without_later_spans},
     payload::{Payload, PayloadPart},
     schema::ColumnPolicy,
 };
@@ -50,6 +50,25 @@ impl Payload {
             None => {}
         }
         Ok(Some(Self::Otlp(request.into())))
+    }
+
+    /// Removes the spans that start or end after `latest_unix_nano`, and returns their number. If there are
+    /// any, a table becomes an OTLP request. Errors: `Internal`.
+    pub fn remove_later_spans(&mut self, latest_unix_nano: u64) -> Result<u64> {
+        let divided = match &*self {
+            Self::Otlp(request) | Self::Checked { request, .. } => {
+                without_later_spans(request, latest_unix_nano)
+            }
+            Self::Table { .. } => {
+                let request = ExportTraceServiceRequest { resource_spans: self.messages()? };
+                without_later_spans(&request.encode_to_vec(), latest_unix_nano)
+            }
+            Self::Logs { .. } => return Ok(0),
+        };
+        // A malformed request stays as it is, and the check reports its fault.
+        let Ok((kept, later @ 1..)) = divided else { return Ok(0) };
+        *self = Self::Otlp(kept.into());
+        Ok(later)
     }
 
     /// Returns the spans as a query would. Unlike `prost`, this accepts all that the check does, such as

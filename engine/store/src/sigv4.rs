@@ -2,6 +2,8 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use object_store::{
@@ -33,6 +35,10 @@ pub struct Sigv4Settings {
     profile: String,
     role_arn: String,
     external_id: String,
+    /// The name of the role's session. Empty means `skein`.
+    session_name: String,
+    /// The tags of that session, which policies can require.
+    tags: BTreeMap<String, String>,
     use_fips_sts_endpoint: bool,
     /// Empty means `aps`, Amazon's managed Prometheus.
     service_name: String,
@@ -127,8 +133,15 @@ impl Role {
             None => format!("https://{host}.{}.{}", signer.region, amazon_domain(&signer.region)),
         };
         let role = encoded(&settings.role_arn);
-        let mut form =
-            format!("Action=AssumeRole&Version=2011-06-15&RoleSessionName=skein&RoleArn={role}");
+        let session = if settings.session_name.is_empty() { "skein" } else { &settings.session_name };
+        let mut form = format!(
+            "Action=AssumeRole&Version=2011-06-15&RoleSessionName={}&RoleArn={role}",
+            encoded(session)
+        );
+        for (number, (key, value)) in (1..).zip(&settings.tags) {
+            form += &format!("&Tags.member.{number}.Key={}", encoded(key));
+            form += &format!("&Tags.member.{number}.Value={}", encoded(value));
+        }
         if !settings.external_id.is_empty() {
             form += &format!("&ExternalId={}", encoded(&settings.external_id));
         }

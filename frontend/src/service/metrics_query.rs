@@ -147,7 +147,7 @@ impl Frontend {
         };
         Ok(MetricsRequest {
             now_unix_nano: (!has_plain_steps).then_some(now),
-            ..self.metrics_request(input, intervals, exemplars)
+            ..self.metrics_request(tenants, input, intervals, exemplars)
         })
     }
 
@@ -166,11 +166,27 @@ impl Frontend {
             _ => input.end,
         };
         let intervals = Intervals::of_instant(input.start, end)?;
-        Ok(self.metrics_request(input, intervals, 0))
+        Ok(self.metrics_request(tenants, input, intervals, 0))
+    }
+
+    /// Adds `extrapolate=true` to a query that lacks this hint, if that is the default of all tenants.
+    fn with_default_hints(&self, tenants: &Tenants, text: String) -> String {
+        const EXTRAPOLATE: &str = "extrapolate";
+        if !tenants.ids().iter().all(|tenant| self.operations.limits(tenant).metrics_extrapolate) {
+            return text;
+        }
+        match skein_traceql::parse(&text) {
+            Ok(mut query) if query.hints.iter().all(|hint| hint.name != EXTRAPOLATE) => {
+                query.hints.push(Hint { name: EXTRAPOLATE.to_owned(), value: Static::Bool(true) });
+                query.to_string()
+            }
+            _ => text,
+        }
     }
 
     fn metrics_request(
         &self,
+        tenants: &Tenants,
         input: MetricsInput,
         intervals: Intervals,
         exemplars: u32,
@@ -184,7 +200,7 @@ impl Frontend {
         let sampling_attribute =
             Some(self.settings.metrics.sampling_attribute.clone()).filter(|name| !name.is_empty());
         MetricsRequest {
-            query: input.query,
+            query: self.with_default_hints(tenants, input.query),
             intervals,
             max_series: max_series as usize,
             exemplars,

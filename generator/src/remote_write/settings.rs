@@ -101,6 +101,15 @@ pub struct RemoteWriteSettings {
     /// Has no effect but a warning.
     #[serde(skip_serializing)]
     pub round_robin_dns: Option<Value>,
+    /// Has no effect but a warning: remote write 2.0 is sent in its basic mode.
+    #[serde(skip_serializing)]
+    pub mode: String,
+    /// Has no effect but a warning: the reason of a failed request is logged, but not its samples.
+    #[serde(skip_serializing)]
+    pub failed_request_logging: bool,
+    /// Has no effect: the generator makes no native histograms with custom buckets.
+    #[serde(skip_serializing)]
+    pub convert_nhcb_to_classic: IgnoredAny,
 }
 
 impl Default for RemoteWriteSettings {
@@ -133,6 +142,9 @@ impl Default for RemoteWriteSettings {
             http_headers: None,
             proxy_connect_header: None,
             round_robin_dns: None,
+            mode: String::new(),
+            failed_request_logging: false,
+            convert_nhcb_to_classic: IgnoredAny,
         }
     }
 }
@@ -273,6 +285,9 @@ pub struct QueueSettings {
     /// See `max_shards`.
     #[serde(skip_serializing)]
     pub min_shards: IgnoredAny,
+    /// See `max_shards`.
+    #[serde(skip_serializing)]
+    pub shard_by_labels: IgnoredAny,
     /// Has no effect: requests are sent at once.
     #[serde(skip_serializing)]
     pub batch_send_deadline: IgnoredAny,
@@ -294,6 +309,7 @@ impl Default for QueueSettings {
             capacity: IgnoredAny,
             max_shards: IgnoredAny,
             min_shards: IgnoredAny,
+            shard_by_labels: IgnoredAny,
             batch_send_deadline: IgnoredAny,
             retry_on_http_429: IgnoredAny,
             sample_age_limit: None,
@@ -350,6 +366,8 @@ impl RemoteWriteSettings {
         let keys = [
             ("proxy_connect_header", self.proxy_connect_header.is_some()),
             ("round_robin_dns", self.round_robin_dns.as_ref().is_some_and(|on| *on != false)),
+            ("mode", !matches!(self.mode.as_str(), "" | "none")),
+            ("failed_request_logging", self.failed_request_logging),
             ("queue_config.sample_age_limit", age_limit.is_some_and(|it| *it != "0s" && *it != 0)),
         ];
         let own = set_keys(keys).map(str::to_owned);

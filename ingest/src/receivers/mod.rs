@@ -219,10 +219,11 @@ impl Receiver {
         if spans > 0 {
             let (payload, metrics) = (Payload::Otlp(request), span_metrics(headers));
             let pushed = self.distributor.push(source, &tenant, payload, spans, metrics).await;
-            pushed.map_err(|error| Refusal {
+            let summary = pushed.map_err(|error| Refusal {
                 retry_after: self.distributor.retry_after(&tenant, &error),
                 error,
             })?;
+            self.log_rejected(headers, &summary.rejected);
         }
         if unread.spans == 0 {
             return Ok(());
@@ -259,7 +260,7 @@ impl Receiver {
         self.reporter(headers, Protocol::of(headers)).report(Reason::Unsupported, &cause);
     }
 
-    /// Logs the spans that an accepted request has lost because of their ids.
+    /// Logs the spans that an accepted request has lost because of their ids or times.
     fn log_rejected(&self, headers: &HeaderMap, rejected: &Rejected) {
         if !rejected.is_empty() {
             self.reporter(headers, Protocol::of(headers)).log(Reason::Invalid, rejected);

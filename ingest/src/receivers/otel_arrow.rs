@@ -120,10 +120,11 @@ impl OtelArrow {
             let payload = Payload::of_table(table, &self.records)?;
             let metrics = span_metrics(headers);
             let pushed = distributor.push(SOURCE, &tenant, payload, spans, metrics).await;
-            pushed.map_err(|error| Refusal {
+            let summary = pushed.map_err(|error| Refusal {
                 retry_after: distributor.retry_after(&tenant, &error),
                 error,
             })?;
+            return Ok(Rejected { in_future: summary.rejected.in_future, ..rejected });
         }
         Ok(rejected)
     }

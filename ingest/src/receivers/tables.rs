@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skein_base::{memory::buffers::Buffers, tenant::TenantId};
+use skein_base::{error::Error, memory::buffers::Buffers, tenant::TenantId};
 use skein_query::writer::{SpanWriter, WriteRefusal};
 use skein_spans::{
     arrow::{ArrowSpans, RecordBatch},
@@ -46,7 +46,9 @@ impl TableReceiver {
         let pushed =
             self.distributor.push(SOURCE, tenant, payload, spans, SpanMetrics::Generate).await;
         match pushed {
-            Ok(_) => Ok(spans),
+            Ok(summary) if summary.rejected.is_empty() => Ok(spans),
+            // An upload has no partial success, and must not lose spans in silence.
+            Ok(summary) => Err(Error::invalid(summary.rejected.to_string()).into()),
             Err(error) => {
                 Err(Refusal { retry_after: self.distributor.retry_after(tenant, &error), error })
             }

@@ -19,7 +19,8 @@ fn a_value_that_asks_for_a_missing_function_is_a_warning() {
         ("memberlist.tls_enabled", "true", "false"),
         ("querier.trace_by_id.external.endpoint", "'http://other'", "''"),
         ("query_frontend.trace_by_id.external_enabled", "yes", "no"),
-        ("query_frontend.trace_by_id.span_pruning_enabled", "true", "false"),
+        ("query_frontend.query_tracker.enabled", "true", "false"),
+        ("overrides.defaults.read.query_budget.mode", "dry_run", "''"),
         ("backend_scheduler.provider.redaction", "{poll_interval: 2s}", "{}"),
         ("querier.search.query_timeout", "5s", "0m30s"),
         ("distributor.ring.instance_interface_names", "[eth0, ens5]", "[eth0, en0]"),
@@ -143,7 +144,7 @@ fn the_newest_overrides_load_in_both_formats_and_in_both_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tenants.yaml");
     let flag = format!("-config.per-user-override-config={}", file.display());
-    for key in ["span_pruning_enabled", "span_pruning_awareness", "engine_bytes_tracking"] {
+    for key in ["span_pruning_awareness", "engine_bytes_tracking"] {
         let (flat, scoped) = (format!("{{{key}: true}}"), format!("{{read: {{{key}: true}}}}"));
         for (main, entry) in [
             (format!("overrides: {flat}"), "{}"),

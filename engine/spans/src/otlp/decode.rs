@@ -44,6 +44,8 @@ pub struct Rejected {
     pub trace_ids: u64,
     /// Spans whose own id is all zeros or not 8 bytes long, or whose parent id has a wrong length.
     pub span_ids: u64,
+    /// Spans that start or end beyond the tenant's `creation_grace_period`.
+    pub in_future: u64,
     /// The fault of the first such span.
     pub first: Option<DecodeError>,
 }
@@ -51,7 +53,7 @@ pub struct Rejected {
 impl Rejected {
     /// Returns the number of rejected spans.
     pub fn spans(&self) -> u64 {
-        self.trace_ids + self.span_ids
+        self.trace_ids + self.span_ids + self.in_future
     }
 
     /// Returns true if no span was rejected.
@@ -70,12 +72,16 @@ impl Rejected {
 
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { trace_ids, span_ids, first } = self;
+        let Self { trace_ids, span_ids, in_future, first } = self;
         write!(
             f,
-            "spans rejected: {} ({trace_ids} with an invalid trace id, {span_ids} with an invalid span id)",
+            "spans rejected: {} ({trace_ids} with an invalid trace id, {span_ids} with an invalid span id",
             self.spans()
         )?;
+        if *in_future > 0 {
+            write!(f, ", {in_future} further in the future than ingestion.creation_grace_period")?;
+        }
+        f.write_str(")")?;
         first.iter().try_for_each(|first| write!(f, ": {first}"))
     }
 }
@@ -155,28 +161,55 @@ pub fn decode(request: &[u8], builder: &mut SpanBuilder) -> Result<(), DecodeErr
 /// Copies a request without the spans that [`check`] rejected. Errors: those of [`check`].
 pub fn without_rejected(request: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let mut kept = Vec::with_capacity(request.len());
-    copy_kept(&mut kept, request, &SPANS_PATH)?;
+    copy_kept(&mut kept, request, &SPANS_PATH, &mut |span| {
+        let mut checker = Checker::default();
+        walk_span(span, &mut checker)?;
+        Ok(checker.summary.spans == 1)
+    })?;
     Ok(kept)
+}
+
+/// Copies a request without the spans that start or end after `latest_unix_nano`, and counts those.
+/// Errors: those of [`check`].
+pub(crate) fn without_later_spans(
+    request: &[u8],
+    latest_unix_nano: u64,
+) -> Result<(Vec<u8>, u64), DecodeError> {
+    const START_AND_END_FIELDS: [u32; 2] = [7, 8];
+    let mut kept = Vec::with_capacity(request.len());
+    let mut later = 0;
+    copy_kept(&mut kept, request, &SPANS_PATH, &mut |span| {
+        let mut fields = Fields::new(span);
+        while let Some((number, field)) = fields.next_field()? {
+            if START_AND_END_FIELDS.contains(&number) && field.fixed64()? > latest_unix_nano {
+                later += 1;
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    })?;
+    Ok((kept, later))
 }
 
 /// The field numbers that lead from a request to its spans.
 const SPANS_PATH: [u32; 3] = [1, 2, 2];
 
-fn copy_kept(out: &mut Vec<u8>, message: &[u8], path: &[u32]) -> Result<(), DecodeError> {
+/// Decides whether a `Span` message is kept.
+type KeepSpan<'a> = dyn FnMut(&[u8]) -> Result<bool, DecodeError> + 'a;
+
+fn copy_kept(out: &mut Vec<u8>, message: &[u8], path: &[u32], keep: &mut KeepSpan<'_>) -> Result<(), DecodeError> {
     let Some((&next, path)) = path.split_first() else { return Ok(()) };
     let mut fields = Fields::new(message);
     while let Some((number, field)) = fields.next_field()? {
         match field {
             Field::Bytes(span) if number == next && path.is_empty() => {
-                let mut checker = Checker::default();
-                walk_span(span, &mut checker)?;
-                if checker.summary.spans == 1 {
+                if keep(span)? {
                     write_bytes_field(out, number, span);
                 }
             }
             Field::Bytes(inner) if number == next => {
                 let mut kept = Vec::with_capacity(inner.len());
-                copy_kept(&mut kept, inner, path)?;
+                copy_kept(&mut kept, inner, path, keep)?;
                 write_bytes_field(out, number, &kept);
             }
             field => write_field(out, number, field),
