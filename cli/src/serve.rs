@@ -58,8 +58,9 @@ pub fn run(args: &[String], command_in: fn(&[String]) -> Option<&str>) -> Result
     if flags.health || flags.health_url.is_some() {
         return super::block_on(check_health(&flags));
     }
-    let loaded = skein_config::load(&flags)?;
+    let mut loaded = skein_config::load(&flags)?;
     if flags.verify {
+        loaded.check_certificates()?;
         for warning in &loaded.warnings {
             let weight = if warning.is_harmless { "note" } else { "warning" };
             eprintln!("{weight}: {}", redact_urls(&warning.text));

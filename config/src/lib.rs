@@ -22,6 +22,7 @@
 //! | [`receivers`] | `distributor.receivers` |
 //! | [`tenants`] | the file of limits per tenant |
 //! | [`tls`] | certificates of ports |
+//! | `certificates` | loads them for `-config.verify` |
 //! | [`user_overrides`] | limits that tenants set themselves |
 //! | [`flags`] | the command line |
 //! | [`envsubst`] | `${…}` in the file |
@@ -33,6 +34,7 @@
 //! a key. A test compares them.
 
 pub mod access;
+mod certificates;
 pub mod cluster;
 pub mod envsubst;
 pub mod flags;

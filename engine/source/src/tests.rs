@@ -378,8 +378,12 @@ fn spans_with_impossible_ids_are_counted_and_taken_out() {
         (TRACE, &[1; 7]),
     ]);
     let summary = check(&mixed).unwrap();
-    let rejected =
-        Rejected { trace_ids: 3, span_ids: 2, in_future: 0, first: Some(DecodeError::TraceId { bits: 128 }) };
+    let rejected = Rejected {
+        trace_ids: 3,
+        span_ids: 2,
+        in_future: 0,
+        first: Some(DecodeError::TraceId { bits: 128 }),
+    };
     assert_eq!((summary.spans, summary.trace_runs, summary.rejected), (2, 1, rejected));
     assert_eq!(
         rejected.to_string(),

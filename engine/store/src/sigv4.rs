@@ -133,7 +133,8 @@ impl Role {
             None => format!("https://{host}.{}.{}", signer.region, amazon_domain(&signer.region)),
         };
         let role = encoded(&settings.role_arn);
-        let session = if settings.session_name.is_empty() { "skein" } else { &settings.session_name };
+        let session =
+            if settings.session_name.is_empty() { "skein" } else { &settings.session_name };
         let mut form = format!(
             "Action=AssumeRole&Version=2011-06-15&RoleSessionName={}&RoleArn={role}",
             encoded(session)

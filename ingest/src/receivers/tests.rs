@@ -318,8 +318,12 @@ async fn each_port_says_where_the_other_protocol_goes() {
 #[tokio::test]
 async fn spans_that_were_not_kept_are_reported_as_partial_success() {
     let fixture = serve(false).await;
-    *fixture.sink.rejected.lock() =
-        Rejected { trace_ids: 0, span_ids: 1, in_future: 0, first: Some(DecodeError::SpanId { bits: 64 }) };
+    *fixture.sink.rejected.lock() = Rejected {
+        trace_ids: 0,
+        span_ids: 1,
+        in_future: 0,
+        first: Some(DecodeError::SpanId { bits: 64 }),
+    };
     let message = "spans rejected: 1 (0 with an invalid trace id, 1 with an invalid span id): span ids must be 64 bit and not all zero, received 64 bits";
     // Field 1 is a message with two fields: the number of rejected spans, and the text. The length
     // of the message includes the five bytes before the text. Both lengths are two-byte varints.

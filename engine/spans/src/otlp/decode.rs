@@ -197,7 +197,12 @@ const SPANS_PATH: [u32; 3] = [1, 2, 2];
 /// Decides whether a `Span` message is kept.
 type KeepSpan<'a> = dyn FnMut(&[u8]) -> Result<bool, DecodeError> + 'a;
 
-fn copy_kept(out: &mut Vec<u8>, message: &[u8], path: &[u32], keep: &mut KeepSpan<'_>) -> Result<(), DecodeError> {
+fn copy_kept(
+    out: &mut Vec<u8>,
+    message: &[u8],
+    path: &[u32],
+    keep: &mut KeepSpan<'_>,
+) -> Result<(), DecodeError> {
     let Some((&next, path)) = path.split_first() else { return Ok(()) };
     let mut fields = Fields::new(message);
     while let Some((number, field)) = fields.next_field()? {
