@@ -86,7 +86,7 @@ macro_rules! series_message {
                 if is_last {
                     Self { series, ..self.clone() }
                 } else {
-                    Self { series, metrics: self.metrics.clone(), ..Self::default() }
+                    Self { series, status: 0, message: String::new(), ..self.clone() }
                 }
             }
 
@@ -165,6 +165,7 @@ mod tests {
             metrics: metrics.clone(),
             status,
             message: "more".into(),
+            step: 60,
         };
         let cut = packets(whole, 1);
         assert_eq!(

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     Frontend,
     service::{
-        grafana::{is_from_panel, rejects_status},
+        grafana::{is_from_panel, rejects_status, rejects_step},
         metrics_query::MetricsInput,
     },
     window::{Times, metrics_window, read_time},
@@ -62,6 +62,9 @@ pub(super) async fn range(
     let mut answer = asked.map_err(|error| params.with_curl_advice(error, &headers))?;
     if rejects_status(&headers) {
         (answer.message.status, answer.message.message) = Default::default();
+    }
+    if rejects_step(&headers) {
+        answer.message.step = 0;
     }
     let is_empty = answer
         .message

@@ -36,3 +36,17 @@ pub(crate) fn rejects_status(headers: &HeaderMap) -> bool {
         || headers.contains_key(BROWSER_HEADER)
         || is_computing(headers)
 }
+
+/// Returns true if a range response in JSON must not have `step`: the request may be from a Grafana that
+/// fails on unknown fields.
+pub(crate) fn rejects_step(headers: &HeaderMap) -> bool {
+    const FIRST_LENIENT: (u32, u32) = (12, 1);
+    rejects_status(headers) && version(headers).is_none_or(|version| version < FIRST_LENIENT)
+}
+
+/// Returns the major and minor version in a user agent such as `Grafana/13.1.0 (linux; amd64)`.
+fn version(headers: &HeaderMap) -> Option<(u32, u32)> {
+    let version = headers.get(USER_AGENT)?.to_str().ok()?.strip_prefix("Grafana/")?;
+    let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
+    Some((numbers.next()??, numbers.next()??))
+}

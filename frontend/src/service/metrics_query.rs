@@ -45,6 +45,12 @@ pub(crate) struct MetricsInput {
     pub(crate) is_from_panel: bool,
 }
 
+impl MetricsInput {
+    fn step_or_default(&self) -> u64 {
+        self.step.unwrap_or_else(|| default_step(self.end.saturating_sub(self.start)))
+    }
+}
+
 impl Frontend {
     /// Returns a value per step for each series. If `client` is given, it receives
     /// partial answers too.
@@ -56,9 +62,11 @@ impl Frontend {
     ) -> Result<Answer<QueryRangeResponse>> {
         let is_from_panel = input.is_from_panel;
         let end = input.end;
+        let step = input.step_or_default();
         let request = self.range_request(tenants, input)?;
         let now = request.now_unix_nano;
-        let part = |found: MetricsResult, read: ReadSoFar| QueryRangeResponse {
+        let part = move |found: MetricsResult, read: ReadSoFar| QueryRangeResponse {
+            step,
             series: with_plain_labels(found.series),
             metrics: Some(merge::stats::partial_metrics(&read)),
             ..Default::default()
@@ -67,6 +75,7 @@ impl Frontend {
         let answer = self.ask_engine(tenants, request, is_from_panel, client).await?;
         let (status, message) = status_of(answer.warnings());
         Ok(answer.map(|result| QueryRangeResponse {
+            step,
             series: with_plain_labels(dated_within(result.series, end, now)),
             metrics: Some(merge::stats::search_metrics(&result.stats)),
             status,
@@ -124,7 +133,7 @@ impl Frontend {
     ) -> Result<MetricsRequest> {
         let hints = self.check_metrics(tenants, &input, true)?;
         let exemplars = exemplars_of(&hints, input.exemplars, self.settings.metrics.max_exemplars);
-        let step = input.step.unwrap_or_else(|| default_step(input.end - input.start));
+        let step = input.step_or_default();
         let is_aligned_to_end =
             hints.iter().any(|it| it.name == "align_to_end" && it.value == Static::Bool(true));
         let phase = if is_aligned_to_end { input.end % step } else { 0 };

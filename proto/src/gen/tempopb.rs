@@ -301,6 +301,9 @@ pub struct QueryRangeResponse {
     pub status: i32,
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
+    /// The nanoseconds between samples. Grafana shows a longer distance as a gap.
+    #[prost(uint64, tag = "5")]
+    pub step: u64,
 }
 /// One series.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -22,7 +22,7 @@ async fn metrics_queries_are_checked_in_order_and_laid_out() {
     api.check(
         &format!("/api/metrics/query_range?{rate}&start=1000&end=1060&step=60s"),
         200,
-        r#"{"series":[{"labels":[{"key":"__name__","value":{"stringValue":"rate"}}],"samples":[{"timestampMs":"960000"},{"timestampMs":"1020000","value":1.5}]}],"metrics":{"completedJobs":1,"totalJobs":1}}"#,
+        r#"{"series":[{"labels":[{"key":"__name__","value":{"stringValue":"rate"}}],"samples":[{"timestampMs":"960000"},{"timestampMs":"1020000","value":1.5}]}],"metrics":{"completedJobs":1,"totalJobs":1},"step":"60000000000"}"#,
     )
     .await;
     check(&format!("{rate}&start=x"), 400, "invalid start: ").await;
