@@ -531,7 +531,7 @@ fn every_flight_action_and_mcp_tool_has_a_declared_permission() {
     let tools = tools["result"]["tools"].as_array().unwrap();
     let names: Vec<&str> = tools.iter().map(|tool| tool["name"].as_str().unwrap()).collect();
     let read_only = "get-changes rank-differences explain-trace sql-query traceql-search \
-        traceql-metrics-instant traceql-metrics-range get-trace trace-diff get-attribute-names \
+        traceql-metrics-instant traceql-metrics-range get-trace traces-diff get-attribute-names \
         get-attribute-values docs-traceql docs-config";
     assert_eq!(names.join(" "), read_only, "each tool must be declared to only read");
 }

@@ -133,9 +133,13 @@ const TOOLS: [(&str, &[&str], &[&str]); 13] = [
         &["query"],
         &["end", "start", "step", "limit", "offset", "max_characters"],
     ),
-    ("get-trace", &["trace_id"], &["filter-query", "limit", "offset", "max_characters"]),
     (
-        "trace-diff",
+        "get-trace",
+        &["trace_id"],
+        &["filter-query", "start", "end", "limit", "offset", "max_characters"],
+    ),
+    (
+        "traces-diff",
         &["base_trace_id", "compare_trace_id"],
         &[
             "base_end",
@@ -417,7 +421,7 @@ mod system {
             ["traceql-metrics-instant", { "query": "{ } | count_over_time() by (span.preflight.library)" }],
             ["traceql-metrics-range", { "query": "{ kind = client } | count_over_time()" }],
             ["get-trace", { "trace_id": base_id }],
-            ["trace-diff", { "base_trace_id": base_id, "compare_trace_id": compare_id }],
+            ["traces-diff", { "base_trace_id": base_id, "compare_trace_id": compare_id }],
             ["get-attribute-names", { "scope": "span" }],
             ["get-attribute-values", { "name": "span.preflight.library" }],
             ["get-attribute-values", { "name": "span.preflight.library", "filter-query": "{ kind = client }" }],

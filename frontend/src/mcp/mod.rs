@@ -100,7 +100,7 @@ impl ServerHandler for McpServer {
     }
 
     fn get_tool(&self, name: &str) -> Option<Tool> {
-        TOOLS.iter().find(|tool| tool.name == name).cloned()
+        TOOLS.iter().find(|tool| tool.name == tools::current_name(name)).cloned()
     }
 
     fn list_tools(
@@ -116,7 +116,8 @@ impl ServerHandler for McpServer {
         request: CallToolRequestParams,
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
-        let Some(tool) = tools::TOOLS.iter().find(|tool| tool.name == request.name) else {
+        let name = tools::current_name(&request.name);
+        let Some(tool) = tools::TOOLS.iter().find(|tool| tool.name == name) else {
             let known: Vec<&str> = tools::TOOLS.iter().map(|tool| tool.name).collect();
             return Err(ErrorData::invalid_params(
                 format!("unknown tool '{}': the tools are {}", request.name, known.join(", ")),

@@ -14,6 +14,8 @@ use super::{
 };
 use crate::diff::DiffFormat;
 
+const DIFF: &str = "traces-diff";
+
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The length of the time window if the arguments do not give one.
@@ -235,6 +237,8 @@ pub(super) const TOOLS: [ToolSpec; 13] = [
         arguments: &[
             required("trace_id", "Hexadecimal trace id, as returned by a search"),
             optional("filter-query", "Only the spans that match, such as { status = error }"),
+            optional("start", "Start of the time range to search, RFC 3339; requires end"),
+            optional("end", "End of that time range"),
             LIMIT,
             OFFSET,
             SIZE,
@@ -243,7 +247,7 @@ pub(super) const TOOLS: [ToolSpec; 13] = [
         result: ("trace", "json", "2"),
     },
     ToolSpec {
-        name: "trace-diff",
+        name: DIFF,
         description: "Compares two traces span by span: which spans were added, removed, slower or failed. \
              The composed format has a summary, plus per-span changes if there are few; trace-patch-v0 always has them.",
         arguments: &[
@@ -379,10 +383,26 @@ impl<'a> Given<'a> {
         Ok([start / NANOS_PER_SECOND, end.div_ceil(NANOS_PER_SECOND)].map(|time| time.to_string()))
     }
 
+    /// Returns the range between two arguments in whole Unix seconds, or None if neither is given.
+    fn range(&self, start: &str, end: &str) -> Result<Option<[u64; 2]>, String> {
+        match (self.time(start, start)?, self.time(end, end)?) {
+            (None, None) => Ok(None),
+            (Some(from), Some(to)) => {
+                Ok(Some([from / NANOS_PER_SECOND, to.div_ceil(NANOS_PER_SECOND)]))
+            }
+            _ => Err(format!("{start} and {end} must be given together")),
+        }
+    }
+
     fn question(&self, now_unix_nano: u64) -> Result<Question, String> {
         let query = self.required("query")?.to_owned();
         Ok(Question { query, window: self.seconds(now_unix_nano)? })
     }
+}
+
+/// Returns the current name of a tool. Skein 0.6.0 had the name from a release candidate of Tempo 3.1.
+pub(super) fn current_name(name: &str) -> &str {
+    if name == "trace-diff" { DIFF } else { name }
 }
 
 impl ToolSpec {
@@ -471,8 +491,13 @@ impl ToolSpec {
             }
             Action::Trace => {
                 let path = format!("/api/v2/traces/{}", trace_id(&given, "trace_id")?);
-                let filter = given.get("filter-query").map(|filter| ("q", filter));
-                paged(List::Spans, get(&path, filter.as_slice())?)
+                let mut params = Vec::from_iter(given.get("filter-query").map(|text| ("q", text)));
+                let range =
+                    given.range("start", "end")?.map(|range| range.map(|it| it.to_string()));
+                if let Some([start, end]) = &range {
+                    params.extend([("start", start.as_str()), ("end", end.as_str())]);
+                }
+                paged(List::Spans, get(&path, &params)?)
             }
             Action::Diff => paged(List::Changes, diff(&given)?),
             Action::Names => {
@@ -554,17 +579,12 @@ fn trace_id(given: &Given<'_>, name: &str) -> Result<TraceId, String> {
 }
 
 fn diff(given: &Given<'_>) -> Result<Request<Body>, String> {
-    let side = |side: &str| {
-        let id = trace_id(given, &format!("{side}_trace_id"))?;
-        let (start, end) = (format!("{side}_start"), format!("{side}_end"));
-        let bounds = (given.time(&start, &start)?, given.time(&end, &end)?);
-        match bounds {
-            (None, None) => Ok(json!({ "traceId": id.to_string() })),
-            (Some(start), Some(end)) => Ok(
-                json!({ "traceId": id.to_string(), "start": start / NANOS_PER_SECOND, "end": end.div_ceil(NANOS_PER_SECOND) }),
-            ),
-            _ => Err(format!("{start} and {end} must be given together")),
-        }
+    let side = |side: &str| -> Result<Json, String> {
+        let id = trace_id(given, &format!("{side}_trace_id"))?.to_string();
+        Ok(match given.range(&format!("{side}_start"), &format!("{side}_end"))? {
+            None => json!({ "traceId": id }),
+            Some([start, end]) => json!({ "traceId": id, "start": start, "end": end }),
+        })
     };
     let format = given.get("format").unwrap_or(DiffFormat::Composed.name());
     let body = json!({ "base": side("base")?, "compare": side("compare")?, "format": format });
@@ -675,7 +695,7 @@ mod tests {
             "GET /api/v2/search/tag/span.a%2Fb%20c/values?q=%7B%20span.x%20%3D%201%20%7D",
         );
         check(
-            "trace-diff",
+            DIFF,
             json!({ "base_trace_id": "1", "compare_trace_id": "2" }),
             "POST /api/v2/traces/diff",
         );
@@ -723,13 +743,9 @@ mod tests {
             json!({ "trace_id": "xyz" }),
             "invalid trace_id: trace IDs can only contain hex characters",
         );
-        refused(
-            "trace-diff",
-            json!({ "base_trace_id": "1" }),
-            "argument compare_trace_id is required",
-        );
+        refused(DIFF, json!({ "base_trace_id": "1" }), "argument compare_trace_id is required");
         let half = json!({ "base_trace_id": "1", "compare_trace_id": "2", "base_end": "2023-11-14T22:00:00Z" });
-        refused("trace-diff", half, "base_start and base_end must be given together");
+        refused(DIFF, half, "base_start and base_end must be given together");
         refused(
             "get-attribute-values",
             json!({ "name": "name", "filter-query": "{ }" }),

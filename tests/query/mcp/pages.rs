@@ -63,7 +63,7 @@ fn the_pages_of_each_tool_have_every_item_once() {
         ("traceql-metrics-instant", json!({ "query": by_name }), "item-"),
         ("traceql-metrics-range", json!({ "query": by_name }), "item-"),
         ("get-trace", json!({ "trace_id": "1" }), "item-"),
-        ("trace-diff", diff, "item-"),
+        ("traces-diff", diff, "item-"),
         ("get-attribute-names", json!({}), "item-"),
         ("get-attribute-values", json!({ "name": "name" }), "item-"),
     ] {
