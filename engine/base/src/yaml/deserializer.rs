@@ -1,5 +1,6 @@
 //! Fills a type from the tree of a document. A scalar has its type by YAML 1.2, but a field that
-//! takes a string gets the text as it is written, so `version: 1.10` loses no digit.
+//! takes a string gets the text as it is written, so `version: 1.10` loses no digit. A field that
+//! takes a number or a Boolean accepts it in quotes too.
 
 use std::fmt;
 
@@ -119,6 +120,27 @@ impl Node {
 
 struct Value<'a>(&'a Node);
 
+impl Value<'_> {
+    /// Reads a number or a Boolean, also from a quoted scalar, as templates write them.
+    fn deserialize_unquoted<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        let Content::Quoted(text) = &self.0.content else { return self.deserialize_any(visitor) };
+        if is_null(text) {
+            return visitor.visit_str(text);
+        }
+        let plain = Node { content: Content::Plain(text.clone()), ..self.0.clone() };
+        Value(&plain).deserialize_any(visitor)
+    }
+}
+
+/// Defines methods of `Deserializer` that call [`Value::deserialize_unquoted`].
+macro_rules! forward_to_unquoted {
+    ($($method:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+            self.deserialize_unquoted(visitor)
+        }
+    )*};
+}
+
 impl<'de> Deserializer<'de> for Value<'_> {
     type Error = Mismatch;
 
@@ -221,9 +243,14 @@ impl<'de> Deserializer<'de> for Value<'_> {
         visitor.visit_unit()
     }
 
+    forward_to_unquoted! {
+        deserialize_bool deserialize_f32 deserialize_f64
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
+    }
+
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char bytes byte_buf unit unit_struct
-        tuple tuple_struct
+        char bytes byte_buf unit unit_struct tuple tuple_struct
     }
 }
 
