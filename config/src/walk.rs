@@ -214,7 +214,11 @@ impl Walk<'_> {
 
     fn error(&mut self, path: &[String], problem: &str) {
         let name = if path.is_empty() { "the file".to_owned() } else { path.join(".") };
-        self.findings.errors.push(format!("{name}: {problem}"));
+        let mut error = format!("{name}: {problem}");
+        if let Some(character) = skein_base::yaml::invisible_character(&error) {
+            error += &format!(" (it has {character})");
+        }
+        self.findings.errors.push(error);
     }
 }
 

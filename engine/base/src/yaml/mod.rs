@@ -156,6 +156,33 @@ const FIXES: &[(&str, &str)] = &[
     ("unknown anchor", "a string that begins with * needs quotes"),
 ];
 
+/// Returns true for characters that look like a space or like nothing, but are text to YAML. They come
+/// with lines that are copied from web pages.
+fn is_invisible(character: char) -> bool {
+    (character.is_whitespace() && !character.is_ascii())
+        || matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+}
+
+/// Names the first invisible character of `text`, for an error message.
+pub fn invisible_character(text: &str) -> Option<String> {
+    let character = text.chars().find(|character| is_invisible(*character))?;
+    let name = if character == '\u{a0}' { "a no-break space" } else { "an invisible character" };
+    Some(format!("{name}, U+{:04X}; retype it", u32::from(character)))
+}
+
+/// Names the last invisible character up to line `last` that stands where YAML needs a space: in the
+/// indentation, or after the colon of a key. The parser fails only at a later line.
+fn invisible_in_syntax(text: &str, last: usize) -> Option<String> {
+    let of_line = |(index, line): (usize, &str)| {
+        let content = line.trim_start_matches([' ', '-']);
+        let after_key = content.split_once(':').filter(|_| !content.starts_with('#'));
+        let places = [content, after_key.map_or("", |(_, rest)| rest)];
+        let place = places.into_iter().find(|place| place.starts_with(is_invisible))?;
+        Some(format!("line {} has {}", index + 1, invisible_character(place)?))
+    };
+    text.lines().enumerate().take(last).filter_map(of_line).last()
+}
+
 /// A syntax error or an exceeded limit.
 struct ReadError {
     message: String,
@@ -170,6 +197,9 @@ impl ReadError {
     fn explained(self, text: &str) -> Error {
         let Self { message, position } = self;
         let line = position.line as usize;
+        if let Some(advice) = invisible_in_syntax(text, line) {
+            return Error::invalid(format!("{message} ({advice})"));
+        }
         let is_indented_by_tab =
             |line: &str| line[..line.len() - line.trim_start().len()].contains('\t');
         // The parser may report a tab only on the line after it.
