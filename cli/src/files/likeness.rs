@@ -112,6 +112,19 @@ pub(super) fn is_text(head: &[u8]) -> bool {
         .all(|byte| *byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r' | 0x0C | 0x1B | 0x1E))
 }
 
+/// Returns true if a line of `text` begins an object with keys, or a list of them.
+pub(super) fn has_json_document(text: &str) -> bool {
+    /// The most bytes from the beginning of a document to its first key.
+    const OPENING_BYTES_MAX: usize = 256;
+    text.match_indices('\n').any(|(at, _)| {
+        let opening = text.as_bytes()[at..].iter().take(OPENING_BYTES_MAX);
+        let mut significant =
+            opening.skip_while(|byte| byte.is_ascii_whitespace() || **byte == b'[');
+        significant.next() == Some(&b'{')
+            && significant.find(|byte| !byte.is_ascii_whitespace()) == Some(&b'"')
+    })
+}
+
 /// Returns true if `head` is text that begins like JSON, or has a line that does. Some programs
 /// print spans between the lines of their log.
 pub(super) fn is_json(head: &[u8]) -> bool {

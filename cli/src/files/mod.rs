@@ -116,7 +116,7 @@ fn requests_of_log(mut bytes: BufReader<Box<dyn Read + Send>>, file: Arc<str>) -
         return Ok(Box::new(Requests::new(Activities::new(bytes), file)));
     }
     let marks = [LOGGED_OTLP, "\n{\"", "\"span_id\": ", "\"SpanID\": ", " traceId: '"];
-    if marks.iter().any(|mark| text.contains(mark)) {
+    if marks.iter().any(|mark| text.contains(mark)) || likeness::has_json_document(&text) {
         return Ok(Box::new(Requests::new(Objects::new(bytes), file)));
     }
     Err(no_spans(&file, &likeness::of_bytes(text.as_bytes())))

@@ -99,14 +99,18 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
         let parsed = parse_json(&bytes);
         if parsed.as_ref().ok().is_none_or(has_untyped_values)
             && let Some((object, shortened)) = literal::parse(&bytes)
-            && (parsed.is_ok() || console::is_span(&object))
+            && (console::is_span(&object)
+                || parsed.as_ref().err().is_none_or(|error| is_at_non_finite_number(&bytes, error)))
         {
             self.left_out.append(shortened);
             return self.object(object, position);
         }
         match parsed {
             Ok(object) => self.object(object, position),
-            Err(error) => self.mistake(position, json_mistake(&bytes, &error, position)),
+            Err(error) => {
+                let Mistake { position, message } = json_mistake(&bytes, &error, position);
+                self.mistake(position, message);
+            }
         }
     }
 
@@ -266,13 +270,20 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Iterator for Requests<P> {
     }
 }
 
-/// Returns the error for a mistake in JSON. It names the line in the file, while `error` names the
-/// line in the object.
-fn json_mistake(object: &[u8], error: &serde_json::Error, position: Position) -> String {
+/// Returns true if the JSON library has stopped at `NaN` or `Infinity`, which Python writes without quotes.
+fn is_at_non_finite_number(object: &[u8], error: &serde_json::Error) -> bool {
+    let line = object.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
+    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
+    rest.is_some_and(|rest| rest.starts_with(b"NaN") || rest.starts_with(b"Infinity"))
+}
+
+/// Returns the mistake in the JSON of an object that begins at `position`. It has the line in the file,
+/// while `error` has the line in the object.
+fn json_mistake(object: &[u8], error: &serde_json::Error, position: Position) -> Mistake {
     // In the notation of Node.js, `error` would always name the first key.
     if String::from_utf8_lossy(object).contains(" traceId: '") {
-        return "this Node.js object is not a span, is corrupt, or contains colour codes"
-            .to_owned();
+        let message = "this Node.js object is not a span, is corrupt, or contains colour codes";
+        return Mistake { position, message: message.to_owned() };
     }
     let (mut line, mut column, text) = (error.line(), error.column(), error.to_string());
     let mut what = text.split(" at line ").next().unwrap_or(&text);
@@ -282,10 +293,9 @@ fn json_mistake(object: &[u8], error: &serde_json::Error, position: Position) ->
         column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
         what = "the text is not UTF-8: save the file as UTF-8";
     }
-    match position {
-        Position::Line(first) if line > 1 => {
-            format!("malformed JSON at line {}, column {column}: {what}", first + line as u64 - 1)
-        }
-        _ => format!("malformed JSON at column {column}: {what}"),
-    }
+    let position = match position {
+        Position::Line(first) => Position::Line(first + line.saturating_sub(1) as u64),
+        other => other,
+    };
+    Mistake { position, message: format!("malformed JSON at column {column}: {what}") }
 }
