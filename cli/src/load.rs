@@ -1,4 +1,10 @@
-//! `skein load`: sends files of traces to any OTLP endpoint.
+//! `skein load`: sends files of traces and log records to any OTLP endpoint.
+//!
+//! This module reads the inputs and reports their faults. `sending` keeps several requests in flight, and
+//! `hints` says how to find spans that are old.
+
+mod hints;
+mod sending;
 
 use std::{
     path::{Path, PathBuf},
@@ -7,26 +13,28 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use clap::Args;
-use futures::{FutureExt, StreamExt, TryStreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use skein_base::{
-    clock::{Clock, Stopwatch, SystemClock},
+    clock::{Clock, SystemClock},
     error::{Error, ErrorKind, Result},
     secret_url::without_credentials,
     text::printable,
 };
-use tokio::sync::Semaphore;
 
+pub use self::sending::{Summary, send};
+use self::{
+    hints::AgeHint,
+    sending::{AtOnce, send_all},
+};
 use super::{
     access::{Access, AccessArguments},
     files,
     http::Api,
-    otlp::{self, Compression, Payload, Payloads, Protocol, Renewal, Sender, SpanTimes},
+    otlp::{self, Compression, Payload, Payloads, Protocol, Renewal, Sender, Signal},
     output, server, table,
 };
 
@@ -43,29 +51,13 @@ const AT_ONCE_DEFAULT: AtOnce = AtOnce { requests: 64, bytes: 2 * REQUEST_BYTES_
 const KEPT_BYTES_MAX: usize = 1 << 30;
 /// The number of mistakes that are shown. Further ones are only counted.
 const SHOWN_MISTAKES_MAX: usize = 10;
-/// Metrics queries without times read only this much of the latest time.
-const OLD: Duration = Duration::from_secs(3600);
-const DAY_NANOS: u64 = 86_400_000_000_000;
-
-/// The most requests that wait for their answers, and their greatest size together.
-#[derive(Clone, Copy)]
-struct AtOnce {
-    requests: usize,
-    bytes: u32,
-}
-
-impl AtOnce {
-    fn requests(requests: usize) -> Self {
-        Self { requests: requests.max(1), bytes: u32::MAX }
-    }
-}
 
 /// Arguments of `skein load`.
 #[derive(Args)]
 pub struct Arguments {
     /// Trace files, or - for standard input, optionally compressed: OTLP JSON or protobuf, Tempo
     /// responses, Grafana and Jaeger downloads, Zipkin JSON, Elasticsearch dumps, OpenTelemetry
-    /// Collector files, or console exporter output.
+    /// Collector files, or console exporter output. OTLP log records are sent too.
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// OTLP receiver: http://HOST:PORT or grpc://HOST:PORT. Default: SKEIN_OTLP_URL, then the
@@ -100,113 +92,60 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let access = arguments.access.access(server::tenant(arguments.tenant))?;
     let endpoint = endpoint(arguments.endpoint, &access).await?;
-    let bytes_total = arguments
-        .files
-        .iter()
-        .filter_map(|path| std::fs::metadata(path).ok())
-        .map(|meta| meta.len())
-        .sum();
-    let bar = progress(bytes_total);
-    let report =
-        Arc::new(Report { bar: bar.clone(), mistakes: AtomicU64::new(0), last: Mutex::default() });
-    let waiting = report.clone();
+    let report = Arc::new(Report::new(&arguments.files));
     let sender = Sender::new(&endpoint, arguments.protocol, access.clone(), arguments.compress)?;
-    let sender = sender.on_wait(move |error| waiting.note(&format!("waiting: {error}")));
+    let sender = sender.on_wait({
+        let report = report.clone();
+        move |error| report.note(&format!("waiting: {error}"))
+    });
 
-    let read = Arc::new(AtomicU64::new(0));
     let inputs = Input::all(&arguments.files, arguments.shift_to_now)?;
-    let renewal = arguments.shift_to_now.then(|| renewal(&inputs));
-    let mistaken = report.clone();
-    // The times of the spans are only for a hint about old ones. If the spans of the first request
-    // are new, there is no hint, so the other requests are not decoded.
-    let times: Mutex<Option<SpanTimes>> = Mutex::new(None);
-    let payloads = inputs
-        .into_iter()
-        .flat_map(|input| input.read(read.clone()))
-        .flat_map(small_enough)
-        .filter_map(move |payload| match payload {
-            Ok(payload) => Some(Ok(payload)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                mistaken.print(error.message());
-                None
-            }
-            Err(error) => {
-                mistaken.mistake(&error);
-                None
-            }
-        })
-        .inspect(|payload| {
-            let mut times = times.lock();
-            let known: Option<SpanTimes> = *times;
-            if let Ok(payload) = payload
-                && known.is_none_or(|known| is_old(known.first_end))
-                && let Ok(request) = payload.decode()
-            {
-                let more = SpanTimes::of(&request.resource_spans);
-                *times = known.into_iter().chain(more).reduce(SpanTimes::and);
-            }
-        });
-    let wrong = |payload: &Payload, error: Error| match error.kind() {
-        // The endpoint refused only this request, so go on with the others.
-        ErrorKind::Invalid => {
-            report.mistake(&match payload.place() {
-                Some(place) => error.context(place),
-                None => error,
-            });
-            Ok(())
-        }
-        _ => Err(error),
-    };
-    let loaded = AtomicU64::new(0);
-    let summary = send_all(
+    let shift = arguments.shift_to_now.then(|| shift_to_now(&inputs)).flatten();
+    let age_hint = AgeHint::default();
+    let payloads = readable(inputs, &report).inspect(|payload| age_hint.observe(payload));
+    let sent = send_all(
         &sender,
-        payloads,
+        payloads.map(Ok),
         arguments.connections.map_or(AT_ONCE_DEFAULT, AtOnce::requests),
         arguments.rate,
-        renewal,
-        &wrong,
-        &|progress| {
-            loaded.store(progress.spans, Relaxed);
-            bar.set_position(read.load(Relaxed));
-            bar.set_message(progress.to_string());
-        },
+        shift,
+        &|payload, error| report.refusal(payload, error),
+        &|so_far| report.progress(so_far),
     )
     .await;
-    bar.finish_and_clear();
-    let summary = match summary {
+    report.bar.finish_and_clear();
+
+    let summary = match sent {
+        Ok(summary) => summary,
         Err(error) if error.kind() == ErrorKind::NotFound => {
             return Err(misdirected(error, &endpoint, access).await);
         }
-        summary => summary,
+        Err(error) => return Err(report.with_loaded_spans(error)),
     };
-    let summary = summary.map_err(|error| match loaded.load(Relaxed) {
-        0 => error,
-        spans => error.context(format!("failed after {} spans were loaded", table::grouped(spans))),
-    })?;
-    let mistakes = report.mistakes.load(Relaxed);
     if summary.requests > 0 {
         output::print(&format!("{summary}\n"))?;
-        let hint = match renewal {
-            Some(renewal) => times.lock().and_then(|times| hint_for_shifted_spans(times, renewal)),
-            None => times.lock().and_then(hint_for_old_spans),
-        };
-        if let Some(hint) = hint {
+        if let Some(hint) = age_hint.text(shift) {
             eprintln!("skein: {hint}");
         }
     }
-    if mistakes == 0 && summary.rejected_spans == 0 {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if mistakes > SHOWN_MISTAKES_MAX as u64 {
-        eprintln!(
-            "skein: {} more errors are not shown",
-            table::grouped(mistakes - SHOWN_MISTAKES_MAX as u64)
-        );
-    }
-    if summary.spans > 0 {
-        eprintln!("skein: everything else was loaded");
-    }
-    Ok(ExitCode::FAILURE)
+    Ok(report.finish(&summary))
+}
+
+/// Returns the requests of all inputs, and reports the parts that cannot be read.
+fn readable(inputs: Vec<Input>, report: &Report) -> impl Iterator<Item = Payload> {
+    let payloads = inputs.into_iter().flat_map(move |input| input.read(report.read_bytes.clone()));
+    payloads.flat_map(small_enough).filter_map(move |payload| match payload {
+        Ok(payload) => Some(payload),
+        // Content without spans is worth a remark, but is no fault.
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            report.print(error.message());
+            None
+        }
+        Err(error) => {
+            report.mistake(&error);
+            None
+        }
+    })
 }
 
 /// Returns where to send: to `argument`, or where the environment says.
@@ -244,39 +183,6 @@ async fn misdirected(error: Error, endpoint: &str, access: Access) -> Error {
     }
 }
 
-/// Returns true if metrics queries without times do not find spans that ended at `end`.
-fn is_old(end: u64) -> bool {
-    Duration::from_nanos(SystemClock.now_unix_nano().saturating_sub(end)) > OLD
-}
-
-/// Returns how to find spans with these times, if metrics queries without times do not find all of
-/// them.
-fn hint_for_old_spans(times: SpanTimes) -> Option<String> {
-    if !is_old(times.first_end) {
-        return None;
-    }
-    let last = times.last_end;
-    let (from, last, to) =
-        (table::day(times.first_start), table::day(last), table::day(last + DAY_NANOS));
-    let days = if from == last { from.clone() } else { format!("{from} to {last}") };
-    Some(format!(
-        "these spans are from {days}: find them with --start {from} --end {to}.\n--shift-to-now \
-         would add a second copy that ends now; queries without a time range would count both."
-    ))
-}
-
-/// Returns a remark if spans with these times are still old after `renewal` has moved them.
-fn hint_for_shifted_spans(times: SpanTimes, renewal: Renewal) -> Option<String> {
-    let shifted = |time: u64| time.saturating_add_signed(renewal.nanos);
-    is_old(shifted(times.first_end)).then(|| {
-        format!(
-            "all spans were shifted by the same amount, so only the last ones are recent: the \
-             first is from {}. Load files separately to shift each one to now.",
-            table::seconds(shifted(times.first_start))
-        )
-    })
-}
-
 /// Splits a request that receivers would refuse for its size.
 fn small_enough(payload: Result<Payload>) -> Vec<Result<Payload>> {
     match payload.and_then(|payload| payload.split(REQUEST_BYTES_MAX)) {
@@ -285,14 +191,79 @@ fn small_enough(payload: Result<Payload>) -> Vec<Result<Payload>> {
     }
 }
 
-/// Writes remarks and mistakes to stderr, above the progress bar.
+/// Shows the progress, and writes remarks and mistakes to stderr above it.
 struct Report {
     bar: ProgressBar,
+    read_bytes: Arc<AtomicU64>,
+    loaded_spans: AtomicU64,
+    /// The log records that the endpoint has no receiver for.
+    skipped_records: AtomicU64,
     mistakes: AtomicU64,
+    /// The last remark, without its numbers.
     last: Mutex<String>,
 }
 
 impl Report {
+    fn new(files: &[PathBuf]) -> Self {
+        let sizes = files.iter().filter_map(|path| Some(std::fs::metadata(path).ok()?.len()));
+        Self {
+            bar: progress(sizes.sum()),
+            read_bytes: Arc::default(),
+            loaded_spans: AtomicU64::new(0),
+            skipped_records: AtomicU64::new(0),
+            mistakes: AtomicU64::new(0),
+            last: Mutex::default(),
+        }
+    }
+
+    fn progress(&self, so_far: &Summary) {
+        self.loaded_spans.store(so_far.spans, Relaxed);
+        self.bar.set_position(self.read_bytes.load(Relaxed));
+        self.bar.set_message(so_far.to_string());
+    }
+
+    /// Reports a refusal that concerns only this request. Returns any other, which ends the command.
+    fn refusal(&self, payload: &Payload, error: Error) -> Result<()> {
+        match (error.kind(), payload.place()) {
+            // A collector's file may have all signals, and most endpoints take only its traces.
+            (ErrorKind::NotFound, _) if payload.signal() == Signal::Logs => {
+                if self.skipped_records.fetch_add(payload.item_count(), Relaxed) == 0 {
+                    self.print(&format!("skipping log records: {error}"));
+                }
+            }
+            (ErrorKind::Invalid, Some(place)) => self.mistake(&error.context(place)),
+            (ErrorKind::Invalid, None) => self.mistake(&error),
+            _ => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn with_loaded_spans(&self, error: Error) -> Error {
+        match self.loaded_spans.load(Relaxed) {
+            0 => error,
+            spans => {
+                error.context(format!("failed after {} spans were loaded", table::grouped(spans)))
+            }
+        }
+    }
+
+    /// Prints the closing remarks, and returns the exit code.
+    fn finish(&self, summary: &Summary) -> ExitCode {
+        let mistakes = self.mistakes.load(Relaxed);
+        let has_skipped_all = summary.requests == 0 && self.skipped_records.load(Relaxed) > 0;
+        if mistakes == 0 && summary.rejected_spans == 0 && !has_skipped_all {
+            return ExitCode::SUCCESS;
+        }
+        let hidden = mistakes.saturating_sub(SHOWN_MISTAKES_MAX as u64);
+        if hidden > 0 {
+            eprintln!("skein: {} more errors are not shown", table::grouped(hidden));
+        }
+        if summary.spans + summary.log_records > 0 {
+            eprintln!("skein: everything else was loaded");
+        }
+        ExitCode::FAILURE
+    }
+
     /// Prints a line. It may quote a file, so its control characters are escaped.
     fn print(&self, text: &str) {
         self.bar.suspend(|| eprintln!("skein: {}", printable(text)));
@@ -354,7 +325,7 @@ impl Input {
     /// Returns the requests. If the file cannot be read, the only item is the error.
     fn read(self, read: Arc<AtomicU64>) -> Payloads {
         match self {
-            Self::File(path) => files::read(&path, read)
+            Self::File(path) => files::read_with_logs(&path, read)
                 .unwrap_or_else(|error| Box::new(std::iter::once(Err(error)))),
             Self::Kept(payloads) => Box::new(payloads.into_iter()),
         }
@@ -377,6 +348,9 @@ impl Input {
 
 /// Returns the latest end of a span of one request, Unix nanoseconds; 0 if it cannot be read.
 fn last_end(payload: &Payload) -> u64 {
+    if payload.signal() == Signal::Logs {
+        return 0;
+    }
     payload.decode().map_or(0, |request| otlp::last_end(&request.resource_spans))
 }
 
@@ -395,146 +369,11 @@ pub fn progress(bytes_total: u64) -> ProgressBar {
 
 /// Returns the change that moves the last span to the present and gives all traces new ids. If the
 /// traces kept their ids and the file was loaded before, the old and the new spans would form one
-/// very long trace.
-fn renewal(inputs: &[Input]) -> Renewal {
-    let last_end = inputs.iter().map(Input::last_end).max().unwrap_or(0);
-    Renewal {
+/// very long trace. Returns None if no span has a time: log records alone belong to stored spans.
+fn shift_to_now(inputs: &[Input]) -> Option<Renewal> {
+    let last_end = inputs.iter().map(Input::last_end).max().filter(|end| *end > 0)?;
+    Some(Renewal {
         nanos: SystemClock.now_unix_nano() as i64 - last_end as i64,
         trace_ids: rand::random(),
-    }
-}
-
-/// The totals of all requests.
-#[derive(Debug, Clone, Copy)]
-pub struct Summary {
-    /// The number of acknowledged spans.
-    pub spans: u64,
-    /// Spans that the endpoint did not keep.
-    pub rejected_spans: u64,
-    /// Requests acknowledged.
-    pub requests: u64,
-    /// The size of these requests without compression.
-    pub bytes: u64,
-    /// Attempts that were refused and repeated.
-    pub retries: u64,
-    /// Time from the start to the last answer.
-    pub elapsed: Duration,
-}
-
-impl std::fmt::Display for Summary {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let seconds = self.elapsed.as_secs_f64().max(1e-9);
-        write!(
-            f,
-            "{} in {} ({}), {} spans/s, {}",
-            table::count(self.spans, "span"),
-            table::count(self.requests, "request"),
-            table::bytes(self.bytes),
-            table::grouped((self.spans as f64 / seconds) as u64),
-            table::duration(self.elapsed)
-        )?;
-        match self.retries {
-            0 => Ok(()),
-            retries => write!(f, ", {} retries", table::grouped(retries)),
-        }
-    }
-}
-
-/// Sends `payloads`, `connections` at a time, and calls `report` after each answer. Errors: that of
-/// the first request that is refused for good, also if only some of its spans are.
-pub async fn send(
-    sender: &Sender,
-    payloads: impl Iterator<Item = Result<Payload>>,
-    connections: usize,
-    rate: Option<u64>,
-    renewal: Option<Renewal>,
-    report: &(dyn Fn(&Summary) + Sync),
-) -> Result<Summary> {
-    send_all(
-        sender,
-        payloads,
-        AtOnce::requests(connections),
-        rate,
-        renewal,
-        &|_, error| Err(error),
-        report,
-    )
-    .await
-}
-
-/// Works like [`send`]. If a request or some of its spans are refused for good, `refused` decides
-/// whether the others are sent.
-async fn send_all(
-    sender: &Sender,
-    payloads: impl Iterator<Item = Result<Payload>>,
-    at_once: AtOnce,
-    rate: Option<u64>,
-    renewal: Option<Renewal>,
-    refused: &(dyn Fn(&Payload, Error) -> Result<()> + Sync),
-    report: &(dyn Fn(&Summary) + Sync),
-) -> Result<Summary> {
-    let watch = Stopwatch::start();
-    let mut scheduled = 0;
-    let sends = payloads.map(|payload| {
-        let payload = payload.and_then(|payload| match renewal {
-            Some(renewal) => renewed(&payload, renewal),
-            None => Ok(payload),
-        });
-        let due = rate.map(|rate| Duration::from_secs_f64(scheduled as f64 / rate.max(1) as f64));
-        scheduled += payload.as_ref().map_or(0, Payload::span_count);
-        let bytes = payload.as_ref().map_or(0, Payload::len).min(at_once.bytes as usize);
-        let sending = async move {
-            let payload = payload?;
-            if let Some(wait) = due.and_then(|due| due.checked_sub(watch.elapsed())) {
-                tokio::time::sleep(wait).await;
-            }
-            let sent = match sender.send(&payload).await {
-                Ok(sent) => sent,
-                Err(error) => return refused(&payload, error).map(|()| None),
-            };
-            if sent.rejected_spans > 0 {
-                let why = format!(
-                    "{} spans were rejected: {}",
-                    table::grouped(sent.rejected_spans),
-                    sent.rejected_because
-                );
-                refused(&payload, Error::invalid(why))?;
-            }
-            Ok(Some((payload.span_count(), payload.len() as u64, sent)))
-        };
-        (bytes as u32, sending)
-    });
-    let room = &Semaphore::new(at_once.bytes as usize);
-    let none = Summary {
-        spans: 0,
-        rejected_spans: 0,
-        requests: 0,
-        bytes: 0,
-        retries: 0,
-        elapsed: Duration::ZERO,
-    };
-    futures::stream::iter(sends)
-        .then(|(bytes, sending)| async move { (room.acquire_many(bytes).await, sending) })
-        .map(|(taken, sending)| sending.inspect(move |_| drop(taken)))
-        .buffer_unordered(at_once.requests)
-        .try_fold(none, |mut summary, sent| {
-            if let Some((spans, bytes, sent)) = sent {
-                summary.spans += spans.saturating_sub(sent.rejected_spans);
-                summary.rejected_spans += sent.rejected_spans;
-                summary.requests += 1;
-                summary.bytes += bytes;
-                summary.retries += sent.retries;
-                summary.elapsed = watch.elapsed();
-                report(&summary);
-            }
-            async move { Ok(summary) }
-        })
-        .await
-}
-
-fn renewed(payload: &Payload, renewal: Renewal) -> Result<Payload> {
-    let mut request = payload.decode()?;
-    otlp::shift(&mut request.resource_spans, renewal.nanos);
-    otlp::rename_traces(&mut request.resource_spans, renewal.trace_ids);
-    Ok(payload.with(&request))
+    })
 }

@@ -1,5 +1,7 @@
 //! OTLP requests, and the client that sends them.
 
+mod logs;
+
 use std::{error::Error as _, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -42,18 +44,61 @@ const BUSY_ATTEMPTS_MAX: u64 = 40;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
+/// What a request contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Signal {
+    /// Spans.
+    Traces,
+    /// Log records.
+    Logs,
+}
+
+impl Signal {
+    /// Returns the name of one item, for messages.
+    pub fn item(self) -> &'static str {
+        match self {
+            Self::Traces => "span",
+            Self::Logs => "log record",
+        }
+    }
+
+    fn grpc_path(self) -> &'static str {
+        match self {
+            Self::Traces => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
+            Self::Logs => "/opentelemetry.proto.collector.logs.v1.LogsService/Export",
+        }
+    }
+}
+
 /// One request, in protobuf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Payload {
+    signal: Signal,
     request: Bytes,
-    span_count: u64,
+    item_count: u64,
     place: Option<Place>,
 }
 
 impl Payload {
-    /// Makes a request that came from `place`.
+    /// Makes a request with spans that came from `place`.
     pub fn new(request: Bytes, place: Option<Place>) -> Self {
-        Self { span_count: files::span_count(&request), request, place }
+        Self::of_signal(Signal::Traces, request, place)
+    }
+
+    /// Makes a request that came from `place`.
+    pub fn of_signal(signal: Signal, request: Bytes, place: Option<Place>) -> Self {
+        // Log records have the field numbers of spans.
+        Self { signal, item_count: files::span_count(&request), request, place }
+    }
+
+    /// Returns what the request contains.
+    pub fn signal(&self) -> Signal {
+        self.signal
+    }
+
+    /// Returns the number of spans or log records in the request.
+    pub fn item_count(&self) -> u64 {
+        self.item_count
     }
 
     /// Returns the size without compression.
@@ -73,7 +118,7 @@ impl Payload {
 
     /// Returns the number of spans in the request.
     pub fn span_count(&self) -> u64 {
-        self.span_count
+        if self.signal == Signal::Traces { self.item_count } else { 0 }
     }
 
     /// Returns the place in a file from which the request came.
@@ -81,7 +126,7 @@ impl Payload {
         self.place.as_ref()
     }
 
-    /// Returns the request, decoded. Errors: `Invalid`.
+    /// Returns a request with spans, decoded. Errors: `Invalid`.
     pub fn decode(&self) -> Result<ExportTraceServiceRequest> {
         ExportTraceServiceRequest::decode(self.request.clone())
             .map_err(|error| Error::invalid("failed to decode an OTLP request").with_source(error))
@@ -92,11 +137,30 @@ impl Payload {
         Self::new(request.encode_to_vec().into(), self.place.clone())
     }
 
+    /// Returns the request with other times and trace ids. Errors: `Invalid`.
+    pub fn renewed(&self, renewal: Renewal) -> Result<Self> {
+        if self.signal == Signal::Logs {
+            return Ok(self.with_logs(logs::renewed(&self.request, renewal)?));
+        }
+        let mut request = self.decode()?;
+        shift(&mut request.resource_spans, renewal.nanos);
+        rename_traces(&mut request.resource_spans, renewal.trace_ids);
+        Ok(self.with(&request))
+    }
+
+    fn with_logs(&self, request: Bytes) -> Self {
+        Self::of_signal(Signal::Logs, request, self.place.clone())
+    }
+
     /// Divides the request into requests of at most `bytes_max`. A larger span gets a request of
     /// its own. Errors: `Invalid`.
     pub fn split(self, bytes_max: usize) -> Result<Vec<Self>> {
         if self.len() <= bytes_max {
             return Ok(vec![self]);
+        }
+        if self.signal == Signal::Logs {
+            let requests = logs::split(&self.request, bytes_max)?;
+            return Ok(requests.into_iter().map(|request| self.with_logs(request)).collect());
         }
         let mut requests = vec![ExportTraceServiceRequest::default()];
         let mut bytes = 0;
@@ -198,28 +262,32 @@ pub struct Renewal {
 /// Combines the trace ids of a request with `mask`. The same mask makes the same ids, so traces
 /// that are spread over several requests stay whole, and links between traces still lead to them.
 pub fn rename_traces(requests: &mut [ResourceSpans], mask: u128) {
-    let renamed = |id: &mut Vec<u8>| {
-        if let Ok(bytes) = <[u8; 16]>::try_from(id.as_slice()) {
-            *id = (u128::from_be_bytes(bytes) ^ mask).to_be_bytes().to_vec();
-        }
-    };
     for span in requests
         .iter_mut()
         .flat_map(|resource| &mut resource.scope_spans)
         .flat_map(|scope| &mut scope.spans)
     {
-        renamed(&mut span.trace_id);
-        span.links.iter_mut().for_each(|link| renamed(&mut link.trace_id));
+        rename_trace(&mut span.trace_id, mask);
+        span.links.iter_mut().for_each(|link| rename_trace(&mut link.trace_id, mask));
     }
 }
 
-/// Moves every time of a request by `nanos`. A zero time stays zero: it means that none is known.
+fn rename_trace(id: &mut Vec<u8>, mask: u128) {
+    if let Ok(bytes) = <[u8; 16]>::try_from(id.as_slice()) {
+        *id = (u128::from_be_bytes(bytes) ^ mask).to_be_bytes().to_vec();
+    }
+}
+
+/// A zero time stays zero: it means that none is known.
+fn move_time(time: &mut u64, nanos: i64) {
+    if *time != 0 {
+        *time = time.saturating_add_signed(nanos);
+    }
+}
+
+/// Moves every time of a request by `nanos`.
 pub fn shift(requests: &mut [ResourceSpans], nanos: i64) {
-    let moved = |time: &mut u64| {
-        if *time != 0 {
-            *time = time.saturating_add_signed(nanos);
-        }
-    };
+    let moved = |time: &mut u64| move_time(time, nanos);
     for span in requests
         .iter_mut()
         .flat_map(|resource| &mut resource.scope_spans)
@@ -354,10 +422,11 @@ impl Sender {
                 Answer::TooLarge { bytes_max } => bytes_max,
             };
             all.retries += 1;
-            if part.span_count() <= 1 {
+            if part.item_count() <= 1 {
                 return Err(Error::invalid(format!(
-                    "{} accepts at most {bytes_max} bytes per request, but a single span has {}: raise overrides.defaults.ingestion.burst_size_bytes on that server",
+                    "{} accepts at most {bytes_max} bytes per request, but a single {} has {}: raise overrides.defaults.ingestion.burst_size_bytes on that server",
                     self.endpoint,
+                    part.signal.item(),
                     part.len()
                 )));
             }
@@ -399,12 +468,26 @@ impl Sender {
 
     async fn attempt(&self, payload: &Payload) -> Result<Bytes> {
         match &self.wire {
-            Wire::Http { client, url } => self.post(client, url, &payload.request).await,
-            Wire::Grpc { channel } => self.export(channel.clone(), payload.request.clone()).await,
+            Wire::Http { client, url } => self.post(client, url, payload).await,
+            Wire::Grpc { channel } => self.export(channel.clone(), payload).await,
         }
     }
 
-    async fn post(&self, client: &reqwest::Client, url: &str, body: &Bytes) -> Result<Bytes> {
+    async fn post(
+        &self,
+        client: &reqwest::Client,
+        traces_url: &str,
+        payload: &Payload,
+    ) -> Result<Bytes> {
+        let url = match (payload.signal, traces_url.strip_suffix("traces")) {
+            (Signal::Traces, _) => traces_url.to_owned(),
+            (Signal::Logs, Some(base)) => format!("{base}logs"),
+            (Signal::Logs, None) => {
+                let why = format!("the path for logs beside {} is unknown", self.endpoint);
+                return Err(Error::not_found(why));
+            }
+        };
+        let body = &payload.request;
         let mut request = client.post(url).header("Content-Type", "application/x-protobuf");
         let compressed = |bytes: std::io::Result<Vec<u8>>| {
             bytes.map_err(|error| Error::internal("compressing").with_source(error))
@@ -437,10 +520,10 @@ impl Sender {
             502..=504 => ErrorKind::Unavailable,
             _ => ErrorKind::Invalid,
         };
-        Err(self.refused(kind, &status.to_string(), &refusal(&answer)))
+        Err(self.refused(payload.signal, kind, &status.to_string(), &refusal(&answer)))
     }
 
-    async fn export(&self, channel: Channel, request: Bytes) -> Result<Bytes> {
+    async fn export(&self, channel: Channel, payload: &Payload) -> Result<Bytes> {
         let mut client = tonic::client::Grpc::new(channel);
         client = match self.compression {
             Compression::None => client,
@@ -448,16 +531,14 @@ impl Sender {
             Compression::Zstd => client.send_compressed(CompressionEncoding::Zstd),
         };
         client.ready().await.map_err(|error| self.unreachable(&error))?;
-        let mut request = tonic::Request::new(request);
+        let mut request = tonic::Request::new(payload.request.clone());
         for (name, value) in self.access.headers() {
             let value = value.parse().map_err(|error| {
                 Error::invalid(format!("invalid value for header {name}")).with_source(error)
             })?;
             request.metadata_mut().insert(name, value);
         }
-        let path = PathAndQuery::from_static(
-            "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
-        );
+        let path = PathAndQuery::from_static(payload.signal.grpc_path());
         let body = |answer: tonic::Response<Bytes>| {
             self.access.warn_if_tenant_is_ignored(answer.metadata().as_ref());
             answer.into_inner()
@@ -478,7 +559,7 @@ impl Sender {
                 Unimplemented => ErrorKind::NotFound,
                 _ => ErrorKind::Invalid,
             };
-            self.refused(kind, &format!("{:?}", status.code()), status.message())
+            self.refused(payload.signal, kind, &format!("{:?}", status.code()), status.message())
         })
     }
 
@@ -504,7 +585,7 @@ impl Sender {
     }
 
     /// Returns the error for an answer that is no success.
-    fn refused(&self, kind: ErrorKind, code: &str, why: &str) -> Error {
+    fn refused(&self, signal: Signal, kind: ErrorKind, code: &str, why: &str) -> Error {
         // Tempo reports a missing tenant with a code that usually means "try again", which would
         // not help.
         let is_without_tenant = why.contains("no org id");
@@ -518,13 +599,14 @@ impl Sender {
                 " The limits are overrides.defaults.ingestion.rate_limit_bytes and burst_size_bytes."
             }
             // Skein's own message already says what to do.
-            ErrorKind::NotFound if !why.contains("OTLP") => {
+            ErrorKind::NotFound if signal == Signal::Traces && !why.contains("OTLP") => {
                 ": traces go to the OTLP port, by default http://HOST:4318 or grpc://HOST:4317"
             }
             _ => "",
         };
         let why = if why.is_empty() { String::new() } else { format!(": {why}") };
-        Error::new(kind, format!("{} rejected the spans ({code}){why}{hint}", self.endpoint))
+        let item = signal.item();
+        Error::new(kind, format!("{} rejected the {item}s ({code}){why}{hint}", self.endpoint))
     }
 }
 

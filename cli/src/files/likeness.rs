@@ -3,11 +3,9 @@
 use serde_json::Value;
 
 /// Keys that only one kind of JSON has, and that kind.
-const JSON_KINDS: [(&str, &str); 17] = [
+const JSON_KINDS: [(&str, &str); 15] = [
     ("resourceMetrics", "OTLP metrics"),
     ("resource_metrics", "OTLP metrics"),
-    ("resourceLogs", "OTLP logs"),
-    ("resource_logs", "OTLP logs"),
     ("resourceProfiles", "OTLP profiles"),
     ("resourceSpans", "an OTLP request without spans"),
     ("batches", "a trace without spans"),

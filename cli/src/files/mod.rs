@@ -45,17 +45,24 @@ use self::{
     source::Source,
 };
 pub use self::{part::Place, protobuf::span_count};
-use super::otlp::Payloads;
+use super::otlp::{Payload, Payloads, Signal};
 
 /// The number of bytes that are read from the file at a time.
 const BUFFER_BYTES: usize = 256 << 10;
 /// The number of bytes at the front of a log in which its first span must begin.
 const LOG_HEAD_BYTES: u64 = 16 << 20;
 
+/// Works like [`read_with_logs`], but returns only the requests with spans.
+pub fn read(path: &Path, read: Arc<AtomicU64>) -> Result<Payloads> {
+    let is_of_logs = |payload: &Payload| payload.signal() == Signal::Logs;
+    let all = read_with_logs(path, read)?;
+    Ok(Box::new(all.filter(move |payload| !payload.as_ref().is_ok_and(is_of_logs))))
+}
+
 /// Returns the requests of a file, or of standard input for `-`. `read` counts the bytes of the
 /// file that were read. Errors: `Invalid` if the file has no traces. The message says what the file
 /// looks like.
-pub fn read(path: &Path, read: Arc<AtomicU64>) -> Result<Payloads> {
+pub fn read_with_logs(path: &Path, read: Arc<AtomicU64>) -> Result<Payloads> {
     let file: Arc<str> = if path == Path::new("-") {
         "standard input".into()
     } else {

@@ -11,6 +11,9 @@ use skein_proto::{
 /// under the same numbers.
 const PATH_TO_SPANS: [u32; 3] = [1, 2, 2];
 
+/// What [`request`] says of a request with log records.
+pub(super) const LOGS: &str = "OTLP logs";
+
 /// Returns the number of spans in a request, without decoding it.
 pub fn span_count(request: &[u8]) -> u64 {
     let mut count = 0;
@@ -97,7 +100,7 @@ fn likeness(message: &[u8]) -> &'static str {
     let mut likeness = "a binary file of an unknown kind";
     visit(message, &PATH_TO_SPANS, &mut |mut item| match next_field(&mut item) {
         Some((1, WireType::LengthDelimited, _)) => likeness = "OTLP metrics",
-        Some((1 | 11, WireType::SixtyFourBit, _)) => likeness = "OTLP logs",
+        Some((1 | 11, WireType::SixtyFourBit, _)) => likeness = LOGS,
         _ => {}
     });
     likeness

@@ -20,7 +20,7 @@ use skein_ingest::{
         request::{MappedSpan, RequestBuilder},
         tempo_json, zipkin,
     },
-    receivers::json::{counting_unknown_fields, to_protobuf},
+    receivers::json::{counting_unknown_fields, logs, to_protobuf},
 };
 use skein_proto::otlp::trace::v1::TracesData;
 
@@ -29,7 +29,7 @@ use super::{
     part::{FilePart, Mistake, Place, Position},
     protobuf,
 };
-use crate::otlp::Payload;
+use crate::otlp::{Payload, Signal};
 
 /// Spans of other formats than OTLP that go into one request.
 const SPANS_PER_REQUEST: usize = 1_000;
@@ -52,7 +52,8 @@ pub(super) struct Requests<P> {
     left_out: LeftOut,
     /// Parts without spans, by what they look like.
     others: BTreeMap<String, u64>,
-    span_count: u64,
+    /// The spans and log records so far.
+    item_count: u64,
     has_mistakes: bool,
     is_done: bool,
 }
@@ -70,7 +71,7 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
             printed_position: Position::Start,
             left_out: LeftOut::default(),
             others: BTreeMap::new(),
-            span_count: 0,
+            item_count: 0,
             has_mistakes: false,
             is_done: false,
         }
@@ -85,8 +86,9 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
         }
         // JSON begins with a brace. A protobuf request begins with the key of its first field.
         if bytes.first() != Some(&b'{') {
-            return match protobuf::request(bytes) {
+            return match protobuf::request(bytes.clone()) {
                 Ok(request) => self.request(request, position),
+                Err(protobuf::LOGS) => self.push(Signal::Logs, bytes, position),
                 Err(likeness) => self.other(likeness.to_owned()),
             };
         }
@@ -129,6 +131,11 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
             for (span, process) in spans {
                 jaeger::json::count_left_out(span, process, &mut self.left_out);
                 self.foreign(jaeger::json::map(span, process), position);
+            }
+        } else if ["resourceLogs", "resource_logs"].iter().any(|key| object.get(key).is_some()) {
+            match logs::to_protobuf(object.to_string().as_bytes()) {
+                Ok(request) => self.push(Signal::Logs, request, position),
+                Err(error) => self.mistake(position, error.to_string()),
             }
         } else if console::is_span(&object) {
             self.printed(object, position);
@@ -195,8 +202,16 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
     }
 
     fn request(&mut self, request: Bytes, position: Position) {
-        let payload = Payload::new(request, Some(Place { file: self.file.clone(), position }));
-        self.span_count += payload.span_count();
+        self.push(Signal::Traces, request, position);
+    }
+
+    fn push(&mut self, signal: Signal, request: Bytes, position: Position) {
+        let place = Place { file: self.file.clone(), position };
+        let payload = Payload::of_signal(signal, request, Some(place));
+        if signal == Signal::Logs && payload.item_count() == 0 {
+            return self.other("an OTLP request without log records".to_owned());
+        }
+        self.item_count += payload.item_count();
         self.ready.push_back(Ok(payload));
     }
 
@@ -215,7 +230,7 @@ impl<P: Iterator<Item = Result<FilePart, Mistake>>> Requests<P> {
         self.send_printed();
         self.is_done = true;
         let others = std::mem::take(&mut self.others);
-        if self.span_count == 0 && (!self.has_mistakes || !others.is_empty()) {
+        if self.item_count == 0 && (!self.has_mistakes || !others.is_empty()) {
             let likeness = others.into_keys().next().unwrap_or_else(|| "an empty list".to_owned());
             self.ready.push_back(Err(no_spans(&self.file, &likeness)));
             return;

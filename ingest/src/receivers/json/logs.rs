@@ -5,49 +5,53 @@ use super::*;
 use crate::foreign::logs::severity_of;
 
 #[derive(Clone, PartialEq, Message)]
-struct ExportLogsServiceRequest {
+#[allow(missing_docs)]
+pub struct ExportLogsServiceRequest {
     #[prost(message, repeated, tag = "1")]
-    resource_logs: Vec<ResourceLogs>,
+    pub resource_logs: Vec<ResourceLogs>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ResourceLogs {
+#[allow(missing_docs)]
+pub struct ResourceLogs {
     #[prost(message, optional, tag = "1")]
-    resource: Option<Resource>,
+    pub resource: Option<Resource>,
     #[prost(message, repeated, tag = "2")]
-    scope_logs: Vec<ScopeLogs>,
+    pub scope_logs: Vec<ScopeLogs>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ScopeLogs {
+#[allow(missing_docs)]
+pub struct ScopeLogs {
     #[prost(message, repeated, tag = "2")]
-    log_records: Vec<LogRecord>,
+    pub log_records: Vec<LogRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct LogRecord {
+#[allow(missing_docs)]
+pub struct LogRecord {
     #[prost(fixed64, tag = "1")]
-    time_unix_nano: u64,
+    pub time_unix_nano: u64,
     #[prost(int32, tag = "2")]
-    severity_number: i32,
+    pub severity_number: i32,
     #[prost(string, tag = "3")]
-    severity_text: String,
+    pub severity_text: String,
     #[prost(message, optional, tag = "5")]
-    body: Option<AnyValue>,
+    pub body: Option<AnyValue>,
     #[prost(message, repeated, tag = "6")]
-    attributes: Vec<KeyValue>,
+    pub attributes: Vec<KeyValue>,
     #[prost(uint32, tag = "7")]
-    dropped_attributes_count: u32,
+    pub dropped_attributes_count: u32,
     #[prost(fixed32, tag = "8")]
-    flags: u32,
+    pub flags: u32,
     #[prost(bytes = "vec", tag = "9")]
-    trace_id: Vec<u8>,
+    pub trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "10")]
-    span_id: Vec<u8>,
+    pub span_id: Vec<u8>,
     #[prost(fixed64, tag = "11")]
-    observed_time_unix_nano: u64,
+    pub observed_time_unix_nano: u64,
     #[prost(string, tag = "12")]
-    event_name: String,
+    pub event_name: String,
 }
 
 struct SeverityNumber;
