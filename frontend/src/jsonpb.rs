@@ -22,10 +22,7 @@ use skein_base::{
     stop,
 };
 use skein_net::response::ResponseBody;
-use skein_proto::otlp::{
-    common::v1::{AnyValue, any_value::Value},
-    trace::v1::ResourceSpans,
-};
+use skein_proto::otlp::common::v1::{AnyValue, any_value::Value};
 
 /// The kind of JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,13 +134,15 @@ impl<'a> Object<'a> {
         self.out
     }
 
+    /// Writes a key, which must need no escapes.
     fn key(&mut self, key: &str) {
         if !self.first {
             self.out.push(',');
         }
         self.first = false;
-        write_string(self.out, key);
-        self.out.push(':');
+        self.out.push('"');
+        self.out.push_str(key);
+        self.out.push_str("\":");
     }
 
     pub(crate) fn string(&mut self, key: &str, value: &str) {
@@ -163,7 +162,8 @@ impl<'a> Object<'a> {
             Style::Tempo => write_base64(self.out, value),
             Style::Otlp => {
                 self.out.push('"');
-                value.iter().for_each(|byte| push(self.out, format_args!("{byte:02x}")));
+                let digits = value.iter().flat_map(|&byte| [byte >> 4, byte & 15]);
+                self.out.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
                 self.out.push('"');
             }
         }
@@ -174,7 +174,7 @@ impl<'a> Object<'a> {
         let value = value.into();
         if value != 0 {
             self.key(key);
-            push(self.out, format_args!("{value}"));
+            self.out.push_str(itoa::Buffer::new().format(value));
         }
     }
 
@@ -400,22 +400,15 @@ impl ToJson for AnyValue {
     }
 }
 
-/// A trace as `/api/traces/{traceID}` returns it: the list of resources is called `batches`.
-pub(crate) struct Batches<'a>(pub(crate) &'a [ResourceSpans]);
-
-impl ToJson for Batches<'_> {
-    fn fields(&self, object: &mut Object<'_>) {
-        object.list("batches", self.0);
-    }
-}
-
 /// A map from names to messages.
 struct ByName<'a, M>(&'a BTreeMap<String, M>);
 
 impl<M: ToJson> ToJson for ByName<'_, M> {
     fn fields(&self, object: &mut Object<'_>) {
         for (name, message) in self.0 {
-            object.message(name, Some(message));
+            let mut key = String::new();
+            write_string(&mut key, name);
+            object.message(&key[1..key.len() - 1], Some(message));
         }
     }
 }

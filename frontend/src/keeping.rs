@@ -36,7 +36,7 @@ impl Frontend {
     ) -> Result<KeptId> {
         let slot = self.queue.admit(tenant.as_str()).await?;
         let found = self.queries.trace_by_id(tenant, TraceRequest::whole(id)).await?;
-        if found.resource_spans.is_empty() {
+        if found.spans.is_empty() {
             return Err(Error::not_found("trace not found"));
         }
         drop((found, slot));

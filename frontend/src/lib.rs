@@ -35,7 +35,7 @@
 //! | [`text`] | traces, incidents and differences as text, for the command line and MCP |
 //! | `mcp` | tools and documentation for language models |
 //! | `jsonpb`, `llm` | answers as JSON |
-//! | `trace_pieces` | writes large traces piece by piece |
+//! | `trace_pieces` | writes traces piece by piece |
 //! | `parity` | optionally removes data that Tempo would not return |
 //! | `window`, `tag_names`, `logfmt` | parse parts of a request |
 

@@ -8,7 +8,7 @@ use serde_json::{Map, Number, Value as Json, json};
 use skein_proto::{
     otlp::{
         common::v1::{AnyValue, KeyValue, any_value::Value},
-        trace::v1::{ResourceSpans, Span, span::SpanKind, status::StatusCode},
+        trace::v1::{ResourceSpans, ScopeSpans, Span, span::SpanKind, status::StatusCode},
     },
     tempo::{PartialStatus, TagValue},
 };
@@ -36,18 +36,14 @@ struct LlmSpan<'a> {
     status: Json,
 }
 
-/// Returns a trace with its spans grouped by service and scope. An empty trace gives `{}`.
+/// Returns a trace with its `services`, each a result of [`service`].
 pub(crate) fn trace(
     id: TraceId,
-    resource_spans: &[ResourceSpans],
+    services: Vec<Json>,
     stats: &ScanStats,
     status: PartialStatus,
     message: &str,
 ) -> Json {
-    if resource_spans.is_empty() {
-        return json!({});
-    }
-    let services: Vec<Json> = resource_spans.iter().map(service).collect();
     let mut answer = Map::new();
     answer.insert("trace".into(), json!({ "traceId": id.to_string(), "services": services }));
     let metrics = metrics(stats);
@@ -82,7 +78,8 @@ fn metrics(stats: &ScanStats) -> Map<String, Json> {
     (bytes > 0).then(|| ("inspectedBytes".to_owned(), bytes.into())).into_iter().collect()
 }
 
-fn service(resource_spans: &ResourceSpans) -> Json {
+/// Returns a resource with its `scopes`, each a result of [`scope`].
+pub(crate) fn service(resource_spans: &ResourceSpans, scopes: Vec<Json>) -> Json {
     let mut resource = resource_spans
         .resource
         .as_ref()
@@ -91,20 +88,21 @@ fn service(resource_spans: &ResourceSpans) -> Json {
         Some(Json::String(name)) => name,
         other => other.map_or_else(String::new, |name| name.to_string()),
     };
-    let scopes: Vec<Json> = resource_spans
-        .scope_spans
-        .iter()
-        .map(|scope_spans| {
-            let (name, version) =
-                scope_spans.scope.as_ref().map_or(("", ""), |scope| (&scope.name, &scope.version));
-            let spans: Vec<LlmSpan<'_>> = scope_spans.spans.iter().map(span).collect();
-            json!({ "name": name, "version": version, "spans": spans })
-        })
-        .collect();
     json!({ "serviceName": name, "resource": resource, "scopes": scopes })
 }
 
-fn span(span: &Span) -> LlmSpan<'_> {
+/// Returns a scope with its `spans`, each a result of [`span`].
+pub(crate) fn scope(scope_spans: &ScopeSpans, spans: Vec<Json>) -> Json {
+    let (name, version) =
+        scope_spans.scope.as_ref().map_or(("", ""), |scope| (&scope.name, &scope.version));
+    json!({ "name": name, "version": version, "spans": spans })
+}
+
+pub(crate) fn span(span: &Span) -> Json {
+    json!(fields_of(span))
+}
+
+fn fields_of(span: &Span) -> LlmSpan<'_> {
     let status = span.status.as_ref();
     let code = status
         .and_then(|status| StatusCode::try_from(status.code).ok())

@@ -94,15 +94,10 @@ impl TempoParity {
 impl QueryService for TempoParity {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
         let mut result = self.0.trace_by_id(tenant, request).await?;
-        let spans = result
-            .resource_spans
-            .iter_mut()
-            .flat_map(|resource| &mut resource.scope_spans)
-            .flat_map(|scope| &mut scope.spans);
-        for span in spans {
+        result.spans.change_each(|span| {
             span.flags = 0;
             span.links.iter_mut().for_each(|link| link.flags = 0);
-        }
+        });
         Ok(result)
     }
 

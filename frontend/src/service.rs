@@ -278,7 +278,7 @@ impl Frontend {
             async move { self.queries.trace_by_id(&tenant, request).await }
         };
         let (results, slot) = self.look_up_keeping_slot(tenants, ask).await?;
-        Ok((merge::trace::merge(results), slot))
+        Ok((merge::trace::merge(results)?, slot))
     }
 
     /// Returns two traces with a single turn. Two requests that each hold one slot and wait for a
@@ -299,7 +299,7 @@ impl Frontend {
         };
         let (results, slot) = self.look_up_keeping_slot(tenants, ask).await?;
         let (first, second) = results.into_iter().unzip();
-        Ok(([merge::trace::merge(first), merge::trace::merge(second)], slot))
+        Ok(([merge::trace::merge(first)?, merge::trace::merge(second)?], slot))
     }
 }
 

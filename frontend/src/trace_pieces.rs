@@ -1,22 +1,29 @@
-//! Writes a large trace piece by piece, as JSON or protobuf. Each span is dropped after it has been
-//! written, so the trace and its answer are never in memory at the same time. All pieces together
-//! have the same bytes that [`jsonpb`](crate::jsonpb) and prost write for the whole trace.
+//! Writes a trace piece by piece, in each form of the API.
+//!
+//! Spans are read from their columns one at a time, so neither the trace nor its answer is ever in
+//! memory as a whole. All pieces together have the same bytes that [`jsonpb`](crate::jsonpb), prost
+//! and [`llm`] write for whole messages.
 
 use std::{mem::take, vec};
 
 use bytes::Bytes;
 use prost::{
     Message,
-    encoding::{WireType, encode_key, encode_varint, message},
+    encoding::{WireType, encode_key, encode_varint, message, string},
 };
-use skein_proto::{
-    otlp::trace::v1::{ResourceSpans, ScopeSpans, Span},
-    tempo::TraceByIdResponse,
+use serde_json::Value as Json;
+use skein_base::error::Result;
+use skein_proto::tempo::{PartialStatus, TraceByIdResponse};
+use skein_query::TraceResult;
+use skein_spans::{
+    TraceId,
+    otlp::{assemble::Place, reader::SpanBuffer, trace::SpanHead},
 };
 
 use crate::{
-    jsonpb::{Object, Style, to_json, write_message},
-    merge::trace::encoded_bytes,
+    jsonpb::{Object, Style, ToJson, to_json, write_message},
+    llm,
+    merge::{stats::trace_metrics, trace::Sizes},
 };
 
 /// The smallest size of a piece, except for the last one.
@@ -27,174 +34,114 @@ const TRACE: u32 = 1;
 const RESOURCE_SPANS: u32 = 1;
 const SCOPE_SPANS: u32 = 2;
 const SPANS: u32 = 2;
+/// These two are the same in `ResourceSpans` and in `ScopeSpans`.
+const RESOURCE_OR_SCOPE: u32 = 1;
+const SCHEMA_URL: u32 = 3;
 
-/// The next part of the answer: finished bytes, or spans to write.
-enum AnswerPart {
-    Bytes(Vec<u8>),
-    Spans(Vec<Span>),
+/// A trace that is ready to be written.
+#[derive(Debug)]
+pub(crate) struct TraceAnswer {
+    pub(crate) id: TraceId,
+    pub(crate) found: TraceResult,
+    /// Says why the trace is partial. Empty if it is complete.
+    pub(crate) message: String,
 }
 
-/// The format in which spans are written.
-#[derive(Clone, Copy)]
-enum Form {
-    Json(Style),
+impl TraceAnswer {
+    fn status(&self) -> PartialStatus {
+        if self.message.is_empty() { PartialStatus::Complete } else { PartialStatus::Partial }
+    }
+
+    /// Returns the response of version 2 without its trace.
+    fn response(&self) -> TraceByIdResponse {
+        TraceByIdResponse {
+            trace: None,
+            metrics: Some(trace_metrics(&self.found.stats)),
+            status: self.status().into(),
+            message: self.message.clone(),
+        }
+    }
+
+    /// Returns the answer for language models, with `services` in place of those of the trace.
+    pub(crate) fn for_llm(&self, services: Vec<Json>) -> Json {
+        llm::trace(self.id, services, &self.found.stats, self.status(), &self.message)
+    }
+}
+
+/// The forms of a trace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// The message `Trace`.
     Protobuf,
+    /// The message `TraceByIDResponse`.
+    ProtobufResponse,
+    /// The JSON of `/api/traces/{traceID}`.
+    Batches,
+    /// The JSON of `/api/v2/traces/{traceID}`.
+    JsonResponse,
+    /// OTLP JSON.
+    Otlp,
+    /// The items of `resourceSpans` in OTLP JSON, for a list with several traces.
+    OtlpItems,
+    /// JSON for language models.
+    Llm,
 }
 
-/// The pieces of an answer, in order.
-pub(crate) struct TracePieces {
-    parts: Box<dyn Iterator<Item = AnswerPart> + Send>,
-    spans: vec::IntoIter<Span>,
-    /// True if the next span is the first of its list.
-    first: bool,
-    form: Form,
+/// How resources, scopes and spans are written.
+enum Encoding {
+    /// Has the sizes of the resources and of the scopes that are not written yet.
+    Protobuf {
+        resources: vec::IntoIter<usize>,
+        scopes: vec::IntoIter<usize>,
+    },
+    Json(Style),
+    Llm,
 }
 
-impl TracePieces {
-    /// Returns the JSON of `/api/traces/{traceID}`.
-    pub(crate) fn json(trace: Vec<ResourceSpans>) -> Self {
-        Self::json_between(Style::Tempo, "{\"batches\":[", trace, "]}".to_owned())
+/// The bytes before and after the list in a message.
+#[derive(Default)]
+struct Ends {
+    before: Vec<u8>,
+    after: Vec<u8>,
+}
+
+impl Ends {
+    fn new(before: impl Into<Vec<u8>>, after: impl Into<Vec<u8>>) -> Self {
+        Self { before: before.into(), after: after.into() }
     }
 
-    /// Returns the JSON of `/api/v2/traces/{traceID}`, with the fields of `rest`. `rest` must not
-    /// have a trace itself.
-    pub(crate) fn wrapped_json(trace: Vec<ResourceSpans>, rest: &TraceByIdResponse) -> Self {
-        let rest = to_json(rest);
-        let end = if rest == "{}" { "]}}".to_owned() } else { format!("]}},{}", &rest[1..]) };
-        Self::json_between(Style::Tempo, "{\"trace\":{\"resourceSpans\":[", trace, end)
-    }
-
-    /// Returns OTLP JSON.
-    pub(crate) fn otlp_json(trace: Vec<ResourceSpans>) -> Self {
-        Self::json_between(Style::Otlp, "{\"resourceSpans\":[", trace, "]}".to_owned())
-    }
-
-    /// Returns the items of `resourceSpans` in OTLP JSON, for a list with several traces.
-    pub(crate) fn otlp_items(trace: Vec<ResourceSpans>) -> Self {
-        Self::json_between(Style::Otlp, "", trace, String::new())
-    }
-
-    /// Returns a `Trace` message.
-    pub(crate) fn protobuf(trace: Vec<ResourceSpans>) -> Self {
-        Self::protobuf_between(Vec::new(), trace, Vec::new())
-    }
-
-    /// Returns the message `rest` with `trace` added. `rest` must not have a trace itself.
-    pub(crate) fn wrapped_protobuf(trace: Vec<ResourceSpans>, rest: &TraceByIdResponse) -> Self {
-        let begin = header(TRACE, encoded_bytes(&trace));
-        Self::protobuf_between(begin, trace, rest.encode_to_vec())
-    }
-
-    fn json_between(style: Style, begin: &str, trace: Vec<ResourceSpans>, end: String) -> Self {
-        let resources = trace
-            .into_iter()
-            .enumerate()
-            .flat_map(move |(at, resource)| json_parts(style, at, resource));
-        Self::between(begin.into(), resources, end.into(), Form::Json(style))
-    }
-
-    fn protobuf_between(begin: Vec<u8>, trace: Vec<ResourceSpans>, end: Vec<u8>) -> Self {
-        Self::between(begin, trace.into_iter().flat_map(protobuf_parts), end, Form::Protobuf)
-    }
-
-    fn between(
-        begin: Vec<u8>,
-        parts: impl Iterator<Item = AnswerPart> + Send + 'static,
-        end: Vec<u8>,
-        form: Form,
-    ) -> Self {
-        let parts =
-            [AnswerPart::Bytes(begin)].into_iter().chain(parts).chain([AnswerPart::Bytes(end)]);
-        Self { parts: Box::new(parts), spans: Vec::new().into_iter(), first: true, form }
-    }
-
-    fn write(&mut self, span: &Span, out: &mut Vec<u8>) {
-        match self.form {
-            Form::Json(style) => {
-                let mut text = String::new();
-                write_message(&mut text, style, span);
-                if !take(&mut self.first) {
-                    out.push(b',');
-                }
-                out.extend_from_slice(text.as_bytes());
-            }
-            Form::Protobuf => message::encode(SPANS, span, out),
+    /// Returns the ends of a `ResourceSpans` or a `ScopeSpans` of `bytes`, as field `field`.
+    fn of_protobuf(field: u32, bytes: usize, own: Option<&impl Message>, schema_url: &str) -> Self {
+        let mut ends = Self::new(header(field, bytes), "");
+        if let Some(own) = own {
+            message::encode(RESOURCE_OR_SCOPE, own, &mut ends.before);
         }
-    }
-}
-
-impl Iterator for TracePieces {
-    type Item = Bytes;
-
-    fn next(&mut self) -> Option<Bytes> {
-        let mut out = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
-        while out.len() < PIECE_BYTES {
-            if let Some(span) = self.spans.next() {
-                self.write(&span, &mut out);
-                continue;
-            }
-            match self.parts.next() {
-                Some(AnswerPart::Bytes(bytes)) => out.extend_from_slice(&bytes),
-                Some(AnswerPart::Spans(spans)) => {
-                    (self.spans, self.first) = (spans.into_iter(), true)
-                }
-                None => break,
-            }
+        if !schema_url.is_empty() {
+            string::encode(SCHEMA_URL, &schema_url.to_owned(), &mut ends.after);
         }
-        (!out.is_empty()).then(|| out.into())
+        ends
     }
-}
 
-/// Returns the spans of a resource and the JSON around them. `at` is the position of the resource
-/// in its list.
-fn json_parts(style: Style, at: usize, mut resource: ResourceSpans) -> Vec<AnswerPart> {
-    let scopes = take(&mut resource.scope_spans);
-    let (mut parts, mut text) = (Vec::with_capacity(2 * scopes.len() + 1), String::new());
-    text.push_str(if at == 0 { "{" } else { ",{" });
-    let mut object = Object::open(&mut text, style);
-    object.message("resource", resource.resource.as_ref());
-    if !scopes.is_empty() {
-        object.begin("scopeSpans").push('[');
-        for (at, scope) in scopes.into_iter().enumerate() {
-            json_scope(style, at, scope, &mut text, &mut parts);
-        }
-        text.push(']');
+    /// Returns the same as JSON. `keys` are those of `own` and of the list.
+    fn of_json(style: Style, keys: [&str; 2], own: Option<&impl ToJson>, schema_url: &str) -> Self {
+        let mut before = String::from("{");
+        let mut object = Object::open(&mut before, style);
+        object.message(keys[0], own);
+        object.begin(keys[1]).push('[');
+        let mut after = String::from(if schema_url.is_empty() { "]" } else { "]," });
+        Object::open(&mut after, style).string("schemaUrl", schema_url);
+        Self::new(before, after + "}")
     }
-    end_of_json(&resource.schema_url, &mut text);
-    parts.push(AnswerPart::Bytes(text.into_bytes()));
-    parts
-}
 
-fn json_scope(
-    style: Style,
-    at: usize,
-    scope: ScopeSpans,
-    text: &mut String,
-    parts: &mut Vec<AnswerPart>,
-) {
-    text.push_str(if at == 0 { "{" } else { ",{" });
-    let mut object = Object::open(text, style);
-    object.message("scope", scope.scope.as_ref());
-    if !scope.spans.is_empty() {
-        object.begin("spans").push('[');
-        parts.push(AnswerPart::Bytes(take(text).into_bytes()));
-        parts.push(AnswerPart::Spans(scope.spans));
-        text.push(']');
+    /// Returns the ends of `value`, in which the last field named `key` is an empty list.
+    fn around(value: &Json, key: &str) -> Self {
+        let mut text = value.to_string();
+        // Quotes in strings are escaped, so this is a field.
+        let opening = format!("\"{key}\":[");
+        let list = text.rfind(&opening).map_or(text.len(), |at| at + opening.len());
+        let after = text.split_off(list);
+        Self::new(text, after)
     }
-    end_of_json(&scope.schema_url, text);
-}
-
-/// Writes the last field of an object and its closing brace.
-fn end_of_json(schema_url: &str, text: &mut String) {
-    if !schema_url.is_empty() {
-        let mut field = String::new();
-        Object::open(&mut field, Style::Tempo).string("schemaUrl", schema_url);
-        if !text.ends_with('{') {
-            text.push(',');
-        }
-        text.push_str(&field);
-    }
-    text.push('}');
 }
 
 /// Returns the key and the length of a message that follows.
@@ -205,43 +152,191 @@ fn header(field: u32, bytes: usize) -> Vec<u8> {
     out
 }
 
-fn protobuf_parts(mut resource: ResourceSpans) -> Vec<AnswerPart> {
-    let mut begin = header(RESOURCE_SPANS, resource.encoded_len());
-    let (scopes, end) = (
-        take(&mut resource.scope_spans),
-        ResourceSpans { schema_url: take(&mut resource.schema_url), ..Default::default() },
-    );
-    begin.extend(resource.encode_to_vec());
-    let mut parts = vec![AnswerPart::Bytes(begin)];
-    for mut scope in scopes {
-        let mut begin = header(SCOPE_SPANS, scope.encoded_len());
-        let (spans, end) = (
-            take(&mut scope.spans),
-            ScopeSpans { schema_url: take(&mut scope.schema_url), ..Default::default() },
-        );
-        begin.extend(scope.encode_to_vec());
-        parts.extend([
-            AnswerPart::Bytes(begin),
-            AnswerPart::Spans(spans),
-            AnswerPart::Bytes(end.encode_to_vec()),
-        ]);
+/// The pieces of an answer, in order. They end after an error.
+pub(crate) struct TracePieces {
+    answer: TraceAnswer,
+    encoding: Encoding,
+    of_trace: Ends,
+    /// The bytes that close the current resource and the current scope.
+    after_resource: Vec<u8>,
+    after_scope: Vec<u8>,
+    /// The number of spans that are written.
+    written: usize,
+    has_ended: bool,
+    buffer: SpanBuffer,
+    text: String,
+}
+
+impl TracePieces {
+    /// Prepares to write `answer`. Cost: for protobuf, reads each span to measure it. Errors: `Data`,
+    /// `Cancelled`.
+    pub(crate) fn new(answer: TraceAnswer, form: Form) -> Result<Self> {
+        let is_protobuf = matches!(form, Form::Protobuf | Form::ProtobufResponse);
+        let sizes = if is_protobuf { Sizes::of(&answer.found.spans)? } else { Sizes::default() };
+        let is_empty = answer.found.spans.is_empty();
+        let of_trace = match form {
+            Form::Protobuf | Form::OtlpItems => Ends::default(),
+            Form::ProtobufResponse => {
+                Ends::new(header(TRACE, sizes.trace), answer.response().encode_to_vec())
+            }
+            Form::Batches => Ends::new(r#"{"batches":["#, "]}"),
+            Form::JsonResponse => {
+                // The response always has metrics, so a comma is in place.
+                let rest = to_json(&answer.response());
+                let [open, close] = if is_empty { ["", ""] } else { [r#""resourceSpans":["#, "]"] };
+                Ends::new(format!(r#"{{"trace":{{{open}"#), format!("{close}}},{}", &rest[1..]))
+            }
+            Form::Otlp => Ends::new(r#"{"resourceSpans":["#, "]}"),
+            Form::Llm if is_empty => Ends::new("{", "}"),
+            Form::Llm => Ends::around(&answer.for_llm(Vec::new()), "services"),
+        };
+        let encoding = match form {
+            Form::Protobuf | Form::ProtobufResponse => Encoding::Protobuf {
+                resources: sizes.resources.into_iter(),
+                scopes: sizes.scopes.into_iter(),
+            },
+            Form::Batches | Form::JsonResponse => Encoding::Json(Style::Tempo),
+            Form::Otlp | Form::OtlpItems => Encoding::Json(Style::Otlp),
+            Form::Llm => Encoding::Llm,
+        };
+        Ok(Self {
+            answer,
+            encoding,
+            of_trace,
+            after_resource: Vec::new(),
+            after_scope: Vec::new(),
+            written: 0,
+            has_ended: false,
+            buffer: SpanBuffer::default(),
+            text: String::new(),
+        })
     }
-    parts.push(AnswerPart::Bytes(end.encode_to_vec()));
-    parts
+
+    /// Returns true if there is no further piece.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    fn resource_ends(&mut self, place: Place) -> Ends {
+        let resource = self.answer.found.spans.resource(place);
+        let own = resource.resource.as_ref();
+        match &mut self.encoding {
+            Encoding::Protobuf { resources, .. } => {
+                let bytes = resources.next().unwrap_or_default();
+                Ends::of_protobuf(RESOURCE_SPANS, bytes, own, &resource.schema_url)
+            }
+            Encoding::Json(style) => {
+                Ends::of_json(*style, ["resource", "scopeSpans"], own, &resource.schema_url)
+            }
+            Encoding::Llm => Ends::around(&llm::service(resource, Vec::new()), "scopes"),
+        }
+    }
+
+    fn scope_ends(&mut self, place: Place) -> Ends {
+        let scope = self.answer.found.spans.scope(place);
+        let own = scope.scope.as_ref();
+        match &mut self.encoding {
+            Encoding::Protobuf { scopes, .. } => {
+                let bytes = scopes.next().unwrap_or_default();
+                Ends::of_protobuf(SCOPE_SPANS, bytes, own, &scope.schema_url)
+            }
+            Encoding::Json(style) => {
+                Ends::of_json(*style, ["scope", "spans"], own, &scope.schema_url)
+            }
+            Encoding::Llm => Ends::around(&llm::scope(scope, Vec::new()), "spans"),
+        }
+    }
+
+    /// Writes what lies between a span at `previous` and the next one at `place`.
+    fn write_between(&mut self, previous: Option<Place>, place: Place, out: &mut Vec<u8>) {
+        let has_new_scope = previous != Some(place);
+        let has_new_resource = previous.is_none_or(|it| it.resource != place.resource);
+        if has_new_scope {
+            out.append(&mut self.after_scope);
+        }
+        if has_new_resource {
+            out.append(&mut self.after_resource);
+        }
+        if previous.is_some() && !matches!(self.encoding, Encoding::Protobuf { .. }) {
+            out.push(b',');
+        }
+        if has_new_resource {
+            let ends = self.resource_ends(place);
+            out.extend_from_slice(&ends.before);
+            self.after_resource = ends.after;
+        }
+        if has_new_scope {
+            let ends = self.scope_ends(place);
+            out.extend_from_slice(&ends.before);
+            self.after_scope = ends.after;
+        }
+    }
+
+    fn write_span(&mut self, head: &SpanHead, out: &mut Vec<u8>) -> Result<()> {
+        let span = &*self.answer.found.spans.read(head, &mut self.buffer)?;
+        match self.encoding {
+            Encoding::Protobuf { .. } => message::encode(SPANS, span, out),
+            Encoding::Json(style) => {
+                self.text.clear();
+                write_message(&mut self.text, style, span);
+                out.extend_from_slice(self.text.as_bytes());
+            }
+            Encoding::Llm => out.extend_from_slice(llm::span(span).to_string().as_bytes()),
+        }
+        Ok(())
+    }
+
+    fn piece(&mut self) -> Result<Bytes> {
+        let mut out = take(&mut self.of_trace.before);
+        if self.written > 0 {
+            out.reserve(PIECE_BYTES + PIECE_BYTES / 8);
+        }
+        while let Some(&head) = self.answer.found.spans.heads().get(self.written) {
+            if out.len() >= PIECE_BYTES {
+                return Ok(out.into());
+            }
+            let previous =
+                self.answer.found.spans.heads()[..self.written].last().map(|it| it.place);
+            self.write_between(previous, head.place, &mut out);
+            self.write_span(&head, &mut out)?;
+            self.written += 1;
+        }
+        out.append(&mut self.after_scope);
+        out.append(&mut self.after_resource);
+        out.append(&mut self.of_trace.after);
+        self.has_ended = true;
+        Ok(out.into())
+    }
+}
+
+impl Iterator for TracePieces {
+    type Item = Result<Bytes>;
+
+    fn next(&mut self) -> Option<Result<Bytes>> {
+        if self.has_ended {
+            return None;
+        }
+        let piece = self.piece();
+        self.has_ended |= piece.is_err();
+        Some(piece)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use skein_proto::{
         otlp::{
             common::v1::{InstrumentationScope, KeyValue},
             resource::v1::Resource,
+            trace::v1::{ResourceSpans, ScopeSpans, Span},
         },
-        tempo::{PartialStatus, Trace, TraceByIdMetrics},
+        tempo::Trace,
     };
 
     use super::*;
-    use crate::jsonpb::{Batches, to_json_in};
+    use crate::jsonpb::to_json_in;
 
     /// Returns resources and scopes with and without each of their fields, and more spans than fit
     /// into one piece.
@@ -264,57 +359,45 @@ mod tests {
             schema_url: schema_url.into(),
         };
         vec![
-            resource(vec![scope(0, ""), scope(1, ""), scope(0, "u")], ""),
+            resource(vec![scope(1, ""), scope(2, "u")], ""),
             resource(vec![scope(10_000, "https://schema"), scope(2, "")], "https://other"),
-            resource(Vec::new(), "u"),
-            resource(Vec::new(), ""),
+            resource(vec![scope(1, "u")], "\"scopes\":["),
         ]
     }
 
-    fn rest(message: &str) -> TraceByIdResponse {
-        let metrics = TraceByIdMetrics { inspected_bytes: 7, ..Default::default() };
-        TraceByIdResponse {
-            trace: None,
-            metrics: Some(metrics),
-            status: PartialStatus::Partial.into(),
-            message: message.into(),
-        }
+    fn answer(trace: Vec<ResourceSpans>, message: &str) -> TraceAnswer {
+        let found = TraceResult { spans: trace.into(), ..TraceResult::default() };
+        TraceAnswer { id: TraceId([7; 16]), found, message: message.into() }
     }
 
-    fn check(pieces: TracePieces, whole: &[u8]) {
-        let pieces: Vec<Bytes> = pieces.collect();
-        assert!(
-            pieces.concat() == whole,
-            "{} bytes, expected {}",
-            pieces.concat().len(),
-            whole.len()
-        );
-        let (last, others) = pieces.split_last().expect("there is a piece");
-        assert!(
-            !last.is_empty()
-                && !others.is_empty()
-                && others.iter().all(|piece| piece.len() >= PIECE_BYTES),
-            "{}",
-            others.len()
-        );
+    fn check(message: &str, form: Form, whole: &[u8]) {
+        let pieces = TracePieces::new(answer(trace(), message), form).unwrap();
+        let pieces: Vec<Bytes> = pieces.map(Result::unwrap).collect();
+        assert!(pieces.concat() == whole, "{form:?}: expected {} bytes", whole.len());
+        let (_, others) = pieces.split_last().unwrap();
+        assert!(!others.is_empty() && others.iter().all(|piece| piece.len() >= PIECE_BYTES));
     }
 
     #[test]
     fn pieces_have_the_same_bytes_as_the_whole_answer() {
-        let whole = |rest: TraceByIdResponse| TraceByIdResponse {
-            trace: Some(Trace { resource_spans: trace() }),
-            ..rest
-        };
-        check(TracePieces::json(trace()), to_json(&Batches(&trace())).as_bytes());
-        let message = Trace { resource_spans: trace() };
-        check(TracePieces::otlp_json(trace()), to_json_in(Style::Otlp, &message).as_bytes());
-        check(TracePieces::protobuf(trace()), &Trace { resource_spans: trace() }.encode_to_vec());
-        for rest in [rest("it is cut"), rest(""), TraceByIdResponse::default()] {
-            check(
-                TracePieces::wrapped_json(trace(), &rest),
-                to_json(&whole(rest.clone())).as_bytes(),
-            );
-            check(TracePieces::wrapped_protobuf(trace(), &rest), &whole(rest).encode_to_vec());
+        let whole = Trace { resource_spans: trace() };
+        check(
+            "",
+            Form::Batches,
+            to_json(&whole).replacen("resourceSpans", "batches", 1).as_bytes(),
+        );
+        check("", Form::Otlp, to_json_in(Style::Otlp, &whole).as_bytes());
+        check("", Form::Protobuf, &whole.encode_to_vec());
+        let scope = |it: &ScopeSpans| llm::scope(it, it.spans.iter().map(llm::span).collect());
+        let service =
+            |it: &ResourceSpans| llm::service(it, it.scope_spans.iter().map(scope).collect());
+        for message in ["it is cut", ""] {
+            let answer = answer(Vec::new(), message);
+            let response = TraceByIdResponse { trace: Some(whole.clone()), ..answer.response() };
+            check(message, Form::JsonResponse, to_json(&response).as_bytes());
+            check(message, Form::ProtobufResponse, &response.encode_to_vec());
+            let services = whole.resource_spans.iter().map(service).collect();
+            check(message, Form::Llm, answer.for_llm(services).to_string().as_bytes());
         }
     }
 }

@@ -687,7 +687,12 @@ async fn traces_names_and_values_equal_those_of_one_process() {
     for trace in 0..=TRACES + 1 {
         let id = TraceId(u128::from(trace).to_be_bytes());
         let spans = async |queries: &dyn QueryService| {
-            queries.trace_by_id(&tenant, TraceRequest::whole(id)).await.unwrap().resource_spans
+            queries
+                .trace_by_id(&tenant, TraceRequest::whole(id))
+                .await
+                .unwrap()
+                .resource_spans()
+                .unwrap()
         };
         let (ours, expected) = (spans(&*cluster).await, spans(&one).await);
         assert_eq!(ours, expected, "trace {trace}");

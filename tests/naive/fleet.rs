@@ -181,7 +181,10 @@ async fn check(service: &dyn QueryService, sent: &[&Span], random: &mut Random) 
     }
     let whole =
         service.trace_by_id(&TenantId::single(), TraceRequest::whole(LEAKED)).await.unwrap();
-    assert_eq!(otlp::canonical(&whole.resource_spans).len(), those(&|it| it.trace_id == LEAKED.0));
+    assert_eq!(
+        otlp::canonical(&whole.resource_spans().unwrap()).len(),
+        those(&|it| it.trace_id == LEAKED.0)
+    );
     stats.oversized_trace.is_some()
 }
 
@@ -366,7 +369,7 @@ fn the_blocks_that_a_long_running_trace_has_left_are_not_opened() {
             let engine = Engine::new(store.clone(), indexer.catalog.clone(), live, settings());
             assert_eq!(count(&engine, "{ } | count() = 13", 12..13).await.0, 1);
             let whole = engine.trace_by_id(&tenant, TraceRequest::whole(GROWING)).await.unwrap();
-            assert_eq!(otlp::canonical(&whole.resource_spans).len(), 13);
+            assert_eq!(otlp::canonical(&whole.resource_spans().unwrap()).len(), 13);
         });
         let read = read.lock().unwrap().join(" ");
         assert!(!read.is_empty());
@@ -645,7 +648,8 @@ fn a_trace_that_is_too_large_to_return_is_cut_and_says_so() {
         .await;
         let found =
             engine.trace_by_id(&TenantId::single(), TraceRequest::whole(LEAKED)).await.unwrap();
-        let spans = &found.resource_spans[0].scope_spans[0].spans;
+        let trace = found.resource_spans().unwrap();
+        let spans = &trace[0].scope_spans[0].spans;
         assert_eq!((spans.len(), found.stats.oversized_trace), (5000, Some(LEAKED)));
         assert!(spans[0].parent_span_id.is_empty());
     });

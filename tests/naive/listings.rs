@@ -54,7 +54,7 @@ async fn answers(engine: &dyn QueryService, world: &Dataset) -> Vec<String> {
         let request = TraceRequest::whole(TraceId(id.to_be_bytes()));
         let trace = engine.trace_by_id(&tenant, request).await.unwrap();
         let spans: Vec<u64> =
-            otlp::canonical(&trace.resource_spans).iter().map(otlp::digest).collect();
+            otlp::canonical(&trace.resource_spans().unwrap()).iter().map(otlp::digest).collect();
         answers.push(format!("trace {id:x}: {spans:?}"));
     }
     answers

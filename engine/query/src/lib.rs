@@ -28,7 +28,7 @@ use skein_base::{
     time::{Window, intervals::Intervals},
 };
 use skein_proto::{otlp::trace::v1::ResourceSpans, tempo};
-use skein_spans::TraceId;
+use skein_spans::{TraceId, otlp::trace::TraceSpans};
 use skein_traceql::FieldExpr;
 
 pub use self::order::TraceOrder;
@@ -238,13 +238,27 @@ pub struct TraceFilter {
 pub struct TraceResult {
     /// The spans by resource and scope, ordered by start. Empty if the trace is unknown or no span
     /// passed the filter.
-    pub resource_spans: Vec<ResourceSpans>,
+    pub spans: TraceSpans,
     /// True if the filter removed spans.
     pub filtered: bool,
     /// The amount of data that was read.
     pub stats: ScanStats,
     /// The memory of the spans. Keep it as long as the spans.
     pub memory: Reservation,
+}
+
+impl TraceResult {
+    /// Returns the spans as messages, and adds their size to `memory`. Only code that needs all spans
+    /// at once should call this, since messages take several times the memory of columns. Errors:
+    /// `Data`, `Exhausted`.
+    pub fn resource_spans(&self) -> Result<Vec<ResourceSpans>> {
+        let building = self.memory.another();
+        let messages = self.spans.messages(&building)?;
+        let bytes = building.bytes();
+        drop(building);
+        self.memory.grow_beyond_limit(bytes);
+        Ok(messages)
+    }
 }
 
 /// The scope of an attribute.

@@ -1,71 +1,12 @@
-//! Measures the memory of spans as OTLP messages: estimated from their columns before they are
-//! built, and counted afterwards. Queries reserve this memory before they assemble a trace.
+//! Measures the memory of spans as OTLP messages.
 
-use arrow::{
-    array::{Array, ArrayRef},
-    record_batch::RecordBatch,
-};
-use skein_base::{error::Result, memory::array_bytes};
 use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{ResourceSpans, ScopeSpans, Span, span},
 };
 
-use super::{
-    read::{ColumnFinder, Texts},
-    schema::{Column, SpanSchema},
-};
-
 /// The approximate overhead of an allocation.
 const ALLOCATION_BYTES: usize = 16;
-/// The three ids of a span. Each is an allocation.
-const IDS_BYTES: usize = 16 + 8 + 8 + 3 * ALLOCATION_BYTES;
-/// A list of messages takes about this many times the memory of its columns.
-const MESSAGES_PER_COLUMN: usize = 4;
-
-/// Estimates the memory that the spans of `batch` will take as messages. `batch` must have all
-/// columns of `schema`. Text in dictionaries counts with its mean length. Cost: a few operations
-/// per column. Errors: `Data`.
-pub fn assembled_bytes(batch: &RecordBatch, schema: &SpanSchema) -> Result<usize> {
-    let finder = ColumnFinder::new(batch);
-    let column = |column: Column| finder.find(schema.field(column, &[]).name());
-    let mut bytes = batch.num_rows() * (size_of::<Span>() + IDS_BYTES);
-    for text in [Column::Name, Column::StatusMessage, Column::TraceState] {
-        bytes += column(text).map_or(Ok(0), texts_bytes)?;
-    }
-    for (at, field) in schema.attributes.iter().enumerate() {
-        let Some(values) = column(Column::Attribute(at as u32)) else { continue };
-        let present = values.len() - values.null_count();
-        bytes += present * (size_of::<KeyValue>() + field.column.key.len() + ALLOCATION_BYTES);
-        bytes += if values.data_type().is_numeric()
-            || values.data_type() == &arrow::datatypes::DataType::Boolean
-        {
-            0
-        } else {
-            texts_bytes(values)?
-        };
-    }
-    let lists =
-        [column(Column::Rest), batch.column_by_name("events"), batch.column_by_name("links")];
-    Ok(bytes
-        + lists
-            .into_iter()
-            .flatten()
-            .map(|list| MESSAGES_PER_COLUMN * array_bytes(list))
-            .sum::<usize>())
-}
-
-fn texts_bytes(array: &ArrayRef) -> Result<usize> {
-    let present = array.len() - array.null_count();
-    let text = match Texts::of(array)? {
-        Texts::Dictionary(_, values) => values.values().len() * present / values.len().max(1),
-        Texts::Plain(texts) => {
-            texts.value_offsets()[texts.len()].abs_diff(texts.value_offsets()[0]) as usize
-        }
-        Texts::View(texts) => texts.total_bytes_len(),
-    };
-    Ok(text + present * ALLOCATION_BYTES)
-}
 
 /// Returns the memory of a trace. Cost: some ten nanoseconds per span and attribute.
 pub fn trace_bytes(trace: &[ResourceSpans]) -> usize {

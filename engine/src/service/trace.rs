@@ -10,7 +10,7 @@ use std::{ops::Range, sync::Arc};
 use arrow::buffer::BooleanBuffer;
 use skein_base::{
     error::{Error, Result},
-    memory::{Pool, Reservation},
+    memory::{Pool, Reservation, batch_bytes},
 };
 use skein_catalog::{lookback::NEAR_SECONDS, manifest::IndexSegment, ranges::Ranges};
 use skein_eval::{ColumnNeeds, Frame, spansets::filter_rows};
@@ -24,9 +24,11 @@ use skein_source::{
     stats::ScanMetrics,
 };
 use skein_spans::{
-    otlp::assemble::TraceAssembler,
+    otlp::{
+        reader::SpanReader,
+        trace::{TraceColumns, TraceSpans},
+    },
     schema::Column,
-    weight::{assembled_bytes, trace_bytes},
 };
 
 use crate::plan::optimize::filter_terms;
@@ -76,16 +78,19 @@ pub async fn trace_in(
     let is_cut = is_cut
         || sources.len() > 1 && size.exceeds(limit)
         || size.spans > limit.spans && request.filter.is_none();
+    let is_merged = is_cut || sources.len() > 1;
     let whole: SourceRef = match &sources[..] {
         _ if is_cut => {
             let spans = (limit.spans / CUT_DIVISOR) as usize;
-            SplitTraces::beginning_of(id, parts, spans, limit.large_bytes / CUT_DIVISOR)
+            SplitTraces::beginning_of(id, parts.clone(), spans, limit.large_bytes / CUT_DIVISOR)
                 .merge(&[0], &all_columns, metrics, pool)
                 .await?
         }
         [only] => only.clone(),
         several => merge_traces(&[id].into(), several, metrics, pool).await?,
     };
+    // Live parts are copies, which a merge has replaced.
+    drop((sources, parts));
     let mut result =
         TraceResult { memory: Reservation::new("a trace", pool), ..TraceResult::default() };
     if let Some((group, rows)) = place_of(&whole, id) {
@@ -95,29 +100,25 @@ pub async fn trace_in(
         };
         result.filtered = kept.count_set_bits() < rows.len();
         if kept.count_set_bits() > 0 {
-            let (columns, events) = (whole.schema().columns(), whole.schema().event_columns());
-            let reading = result.memory.another();
-            let batch = read_reserved(
-                &reading,
-                &whole,
-                group,
-                &columns,
-                &events,
-                Some(std::slice::from_ref(&rows)),
-                metrics,
-            )
-            .await?;
-            result.memory.grow(assembled_bytes(&batch, whole.schema())?)?;
-            let mut assembler = TraceAssembler::within(&result.memory);
-            assembler.add(
-                &batch,
-                kept.set_indices(),
-                whole.schema(),
-                whole.resources(),
-                whole.scopes(),
-            )?;
-            result.resource_spans = assembler.finish();
-            result.memory.settle(trace_bytes(&result.resource_spans))?;
+            let columns = SpanReader::columns(whole.schema());
+            let events = whole.schema().event_columns();
+            let wanted = Some(std::slice::from_ref(&rows));
+            let held = result.memory.another();
+            let batch =
+                read_reserved(&held, &whole, group, &columns, &events, wanted, metrics).await?;
+            let reader = Arc::new(SpanReader::new(&batch, whole.schema(), 0..batch.num_rows())?);
+            let resources = whole.resources();
+            let columns =
+                TraceColumns { batch: &batch, reader: &reader, resources, scopes: whole.scopes() };
+            result.spans =
+                TraceSpans::of_rows(request.id, columns, kept.set_indices(), &result.memory)?;
+            drop(whole);
+            if is_merged {
+                // The dictionaries of the merged source now belong to the batch alone.
+                held.settle(batch_bytes(&batch, true))?;
+            }
+            held.grow(reader.memory_bytes())?;
+            result.memory.absorb(held);
         }
     }
     if let Some((_, error)) = unreadable.into_iter().find(|(it, _)| may_have_more(it, &result)) {
@@ -130,11 +131,10 @@ pub async fn trace_in(
 
 /// Returns true if no span of a trace was found, or if one is near the times of `segment`.
 fn may_have_more(segment: &IndexSegment, found: &TraceResult) -> bool {
-    let scopes = found.resource_spans.iter().flat_map(|it| &it.scope_spans);
-    found.resource_spans.is_empty()
-        || scopes.flat_map(|scope| &scope.spans).any(|span| {
+    found.spans.is_empty()
+        || found.spans.heads().iter().any(|head| {
             let Range { start, end } =
-                Ranges::seconds(span.start_time_unix_nano, span.end_time_unix_nano);
+                Ranges::seconds(head.outline.start_unix_nano, head.outline.end_unix_nano);
             segment
                 .times
                 .overlaps(&(start.saturating_sub(NEAR_SECONDS)..end.saturating_add(NEAR_SECONDS)))

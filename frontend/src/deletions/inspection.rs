@@ -73,13 +73,21 @@ impl Inspection {
                 (_, Ok(trace)) if trace.stats.oversized_trace.is_some() => {
                     inspection.failure = crate::merge::stats::cut_trace_message(&trace.stats)
                 }
-                (id, Ok(trace)) if trace.resource_spans.is_empty() => inspection.missing.push(id),
-                (id, Ok(mut trace)) => {
+                (id, Ok(trace)) if trace.spans.is_empty() => inspection.missing.push(id),
+                (id, Ok(trace)) => {
+                    if let Some(preview) = &mut preview {
+                        match trace.resource_spans() {
+                            Ok(mut spans) => {
+                                preview.add(&mut spans, &mut found.texts_of_example(id))?
+                            }
+                            Err(error) => {
+                                inspection.failure = Some(error.to_string());
+                                continue;
+                            }
+                        }
+                    }
                     inspection.stored += 1;
                     unread_examples.retain(|example| *example != id);
-                    if let Some(preview) = &mut preview {
-                        preview.add(&mut trace.resource_spans, &mut found.texts_of_example(id))?;
-                    }
                 }
             }
         }

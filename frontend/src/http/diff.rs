@@ -19,15 +19,18 @@ use skein_spans::TraceId;
 use super::{
     HttpError,
     format::JSON,
-    trace::SIZE_KEY,
-    trace::{LLM_MEMORY_FACTOR, SPANS_WRITTEN_HERE, write_elsewhere},
+    trace::{SIZE_KEY, SPANS_WRITTEN_HERE, write_elsewhere},
 };
 use crate::{
     Frontend,
     diff::{self, DiffFormat, Side},
-    merge::trace::{encoded_bytes, span_count},
+    merge::trace::Sizes,
     window::{Times, read_time, trace_window},
 };
+
+/// A comparison takes this many times the memory of its traces as protobuf. It holds each attribute
+/// as a value, as a change and as text.
+const MEMORY_FACTOR: usize = 8;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -78,15 +81,14 @@ pub(super) async fn diff(
     let ids = [requests[0].id, requests[1].id];
 
     let (found, _slot) = frontend.two_traces(&tenants, requests).await?;
-    check_found(&found, frontend.strictest(&tenants, |limits| limits.max_bytes_per_trace))?;
-    let spans: usize = found.iter().map(|trace| span_count(&trace.resource_spans)).sum();
-    let bytes: usize = found.iter().map(|trace| encoded_bytes(&trace.resource_spans)).sum();
-    // A comparison holds each attribute as a value, as a change and as text. So it takes as much
-    // memory for each byte of the traces as an answer for language models.
-    found[0].memory.grow(bytes * LLM_MEMORY_FACTOR)?;
+    let bytes = [Sizes::of(&found[0].spans)?.trace, Sizes::of(&found[1].spans)?.trace];
+    check_found(&found, bytes, frontend.strictest(&tenants, |limits| limits.max_bytes_per_trace))?;
+    let spans: usize = found.iter().map(|trace| trace.spans.span_count()).sum();
+    found[0].memory.grow(bytes.iter().sum::<usize>() * MEMORY_FACTOR)?;
     let write = move || -> Result<Response> {
+        let messages = [found[0].resource_spans()?, found[1].resource_spans()?];
         let [base, compare] =
-            [0, 1].map(|side| Side { id: ids[side], resource_spans: &found[side].resource_spans });
+            [0, 1].map(|side| Side { id: ids[side], resource_spans: &messages[side] });
         let mut body = frontend.response_body();
         diff::write(&mut body, base, compare, format)?;
         Ok(body.finish(JSON))
@@ -118,9 +120,13 @@ fn request(side: &str, trace: &TraceRef, now_unix_nano: u64) -> Result<TraceRequ
 }
 
 /// Checks that both traces exist, that both are complete, and that together they are not larger
-/// than a single trace may be.
-fn check_found(found: &[TraceResult; 2], bytes_max: usize) -> Result<(), HttpError> {
-    if found.iter().any(|trace| trace.resource_spans.is_empty()) {
+/// than a single trace may be. `bytes` are their sizes as protobuf.
+fn check_found(
+    found: &[TraceResult; 2],
+    bytes: [usize; 2],
+    bytes_max: usize,
+) -> Result<(), HttpError> {
+    if found.iter().any(|trace| trace.spans.is_empty()) {
         return Err(HttpError::new(StatusCode::NOT_FOUND, "Not Found"));
     }
     if let Some(message) =
@@ -128,7 +134,6 @@ fn check_found(found: &[TraceResult; 2], bytes_max: usize) -> Result<(), HttpErr
     {
         return Err(HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message));
     }
-    let bytes = found.each_ref().map(|trace| encoded_bytes(&trace.resource_spans));
     if bytes_max > 0 && bytes.iter().any(|&bytes| bytes > bytes_max) {
         let text = format!(
             "partial traces cannot be diffed: a trace exceeds max size (max bytes: {bytes_max}) {SIZE_KEY}"

@@ -65,25 +65,16 @@ impl Format {
         answer: &Answer<impl Measured + ToJson>,
     ) -> Result<Response> {
         let _memory = memory_of(&answer.message, &frontend.answer_memory())?;
-        let response = self.write_reserved(frontend, &answer.message)?;
+        let response = match self {
+            Self::Protobuf => protobuf(frontend, &answer.message)?,
+            Self::Json | Self::Llm | Self::Otlp => message_json(frontend, &answer.message)?,
+        };
         Ok(with_headers(response, &answer.cost, answer.warnings()))
-    }
-
-    /// Writes a message whose own memory is reserved already. Errors: `Exhausted`.
-    pub(crate) fn write_reserved(
-        self,
-        frontend: &Frontend,
-        message: &(impl Message + ToJson),
-    ) -> Result<Response> {
-        match self {
-            Self::Protobuf => protobuf(frontend, message),
-            Self::Json | Self::Llm | Self::Otlp => message_json(frontend, JSON, message),
-        }
     }
 }
 
 /// Returns an answer with a message as protobuf. Errors: `Exhausted`.
-pub(crate) fn protobuf(frontend: &Frontend, message: &impl Message) -> Result<Response> {
+fn protobuf(frontend: &Frontend, message: &impl Message) -> Result<Response> {
     let mut body = frontend.response_body();
     let encoded = message.encode(body.room_for(message.encoded_len())?);
     encoded.map_err(|error| Error::internal("writing a response").with_source(error))?;
@@ -91,14 +82,10 @@ pub(crate) fn protobuf(frontend: &Frontend, message: &impl Message) -> Result<Re
 }
 
 /// Returns an answer with a message as Tempo's JSON. Errors: `Exhausted`.
-pub(crate) fn message_json(
-    frontend: &Frontend,
-    content_type: &'static str,
-    message: &impl ToJson,
-) -> Result<Response> {
+fn message_json(frontend: &Frontend, message: &impl ToJson) -> Result<Response> {
     let mut body = frontend.response_body();
     jsonpb::write_to(&mut body, message)?;
-    Ok(body.finish(content_type))
+    Ok(body.finish(JSON))
 }
 
 /// Returns an answer with a value of any size as JSON. Errors: `Exhausted`.

@@ -50,6 +50,7 @@ pub use jaeger::jaeger_router;
 pub(crate) use params::{Params, unescaped};
 pub(crate) use paths::NO_RECEIVER;
 use tower::ServiceExt;
+pub(crate) use trace::Unwritten;
 
 use self::paths::Paths;
 use crate::{Frontend, answer_memory, mcp::service, readers, threads};

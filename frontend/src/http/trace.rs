@@ -11,18 +11,14 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
 };
-use futures::stream;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
 use skein_base::{
     error::{Error, ErrorKind, Result},
-    memory::Reservation,
     stop::Stop,
     time::Window,
 };
 use skein_net::{response::Counted, tenant::Tenants};
-use skein_proto::{
-    otlp::trace::v1::ResourceSpans,
-    tempo::{PartialStatus, Trace, TraceByIdResponse},
-};
 use skein_query::{TraceFilter, TraceRequest, TraceResult};
 use skein_spans::{BlockId, TraceId};
 
@@ -32,7 +28,9 @@ use super::{
     params::Params,
 };
 use crate::{
-    Frontend, jsonpb, llm, merge, service::answer::warning_headers, trace_pieces::TracePieces,
+    Frontend, merge,
+    service::answer::warning_headers,
+    trace_pieces::{Form, TraceAnswer, TracePieces},
     window::trace_window,
 };
 
@@ -60,19 +58,19 @@ pub(super) const PARAMETERS_V2: &[&str] = &[
     "span_pruning_max_parent_depth",
 ];
 
-/// An answer for language models takes this many times the memory of the trace as protobuf. It is
-/// built as JSON values first, and then written as text.
-pub(super) const LLM_MEMORY_FACTOR: usize = 8;
-
 /// The most spans that are written on a thread of the API, which takes some milliseconds. Traces with
 /// more spans are written on threads for blocking work.
 pub(super) const SPANS_WRITTEN_HERE: usize = 5_000;
-/// The same for the size of a trace as protobuf.
-const BYTES_WRITTEN_HERE: usize = 8 << 20;
+
+/// An extension of a request from MCP, which writes only a part of the trace. The response then has
+/// no body, and its extension is an `Arc` of the [`TraceAnswer`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Unwritten;
 
 pub(super) async fn v1(
     State(frontend): State<Arc<Frontend>>,
     Extension(tenants): Extension<Tenants>,
+    unwritten: Option<Extension<Unwritten>>,
     Path(id): Path<String>,
     headers: HeaderMap,
     params: Params,
@@ -82,34 +80,25 @@ pub(super) async fn v1(
     let request = TraceRequest { id, window, filter: None };
     let (mut found, _slot) = frontend.trace(&tenants, request).await?;
     let warnings = frontend.store_warnings(&tenants, window);
+    let format = Format::of(&headers);
     // OTLP is for sending the trace elsewhere, so it has the ids as they were received.
-    if Format::of(&headers) != Format::Otlp {
-        merge::shared_ids::separate(&mut found.resource_spans);
+    if format != Format::Otlp {
+        merge::shared_ids::separate(&mut found.spans);
     }
-    if found.resource_spans.is_empty() {
+    if found.spans.is_empty() {
         return Ok((StatusCode::NOT_FOUND, warning_headers(&warnings)).into_response());
     }
     check_size(&frontend, &tenants, &found)?;
-    let (spans, memory) = (found.resource_spans, found.memory);
-    let is_large = is_large(&spans);
-    let answer = match Format::of(&headers) {
-        Format::Protobuf if is_large => {
-            streamed(format::PROTOBUF, TracePieces::protobuf(spans), memory)
-        }
-        Format::Json if is_large => streamed(format::JSON, TracePieces::json(spans), memory),
-        Format::Llm if is_large => streamed(format::LLM, TracePieces::json(spans), memory),
-        Format::Protobuf => format::protobuf(&frontend, &Trace { resource_spans: spans })?,
-        Format::Json => format::message_json(&frontend, format::JSON, &jsonpb::Batches(&spans))?,
-        Format::Llm => format::message_json(&frontend, format::LLM, &jsonpb::Batches(&spans))?,
-        Format::Otlp => streamed(format::OTLP_JSON, TracePieces::otlp_json(spans), memory),
+    let form = match format {
+        Format::Protobuf => (format::PROTOBUF, Form::Protobuf),
+        Format::Json => (format::JSON, Form::Batches),
+        Format::Llm => (format::LLM, Form::Batches),
+        Format::Otlp => (format::OTLP_JSON, Form::Otlp),
     };
-    Ok(format::with_headers(answer, &found.stats, &warnings))
-}
-
-/// Returns true if a trace should be written piece by piece, and on a thread for blocking work.
-fn is_large(spans: &[ResourceSpans]) -> bool {
-    merge::trace::span_count(spans) > SPANS_WRITTEN_HERE
-        || merge::trace::encoded_bytes(spans) > BYTES_WRITTEN_HERE
+    let stats = found.stats;
+    let answer = TraceAnswer { id, found, message: String::new() };
+    let response = respond(answer, form, unwritten.is_some()).await?;
+    Ok(format::with_headers(response, &stats, &warnings))
 }
 
 /// Refuses traces that are larger than the limit of the tenants, or were cut. Errors: 422.
@@ -122,7 +111,7 @@ fn check_size(
         return Err(HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message));
     }
     let bytes_max = frontend.strictest(tenants, |limits| limits.max_bytes_per_trace);
-    if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
+    if merge::trace::exceeds(&found.spans, bytes_max)? {
         return Err(HttpError::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             format!("trace exceeds max size (max bytes: {bytes_max}) {SIZE_KEY}"),
@@ -134,6 +123,7 @@ fn check_size(
 pub(super) async fn v2(
     State(frontend): State<Arc<Frontend>>,
     Extension(tenants): Extension<Tenants>,
+    unwritten: Option<Extension<Unwritten>>,
     Path(id): Path<String>,
     headers: HeaderMap,
     params: Params,
@@ -146,80 +136,76 @@ pub(super) async fn v2(
     let mut warnings = Vec::from_iter(merge::stats::cut_trace_warning(&found.stats));
     warnings.extend(frontend.store_warnings(&tenants, window));
     let format = Format::of(&headers);
+    let mut left_out: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     if format == Format::Otlp {
         // This form has no place for the message that a trace is partial.
         check_size(&frontend, &tenants, &found)?;
-        let pieces = TracePieces::otlp_json(found.resource_spans);
-        let answer = streamed(format::OTLP_JSON, pieces, found.memory);
-        return Ok(format::with_headers(answer, &found.stats, &warnings));
-    }
-    let bytes_max = frontend.strictest(&tenants, |limits| limits.max_bytes_per_trace);
-    // A filter such as `{ span:id = "…" }` must return spans with the id that it names.
-    if !has_filter {
-        merge::shared_ids::separate(&mut found.resource_spans);
-    }
-    let mut left_out: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-    if bytes_max > 0 && merge::trace::encoded_bytes(&found.resource_spans) > bytes_max {
-        merge::trace::cut(&mut found.resource_spans, bytes_max);
-        left_out.push(format!(
-            "Trace exceeds maximum size of {bytes_max} bytes, a partial trace is returned {SIZE_KEY}"
-        ));
+    } else {
+        // A filter such as `{ span:id = "…" }` must return spans with the id that it names.
+        if !has_filter {
+            merge::shared_ids::separate(&mut found.spans);
+        }
+        let bytes_max = frontend.strictest(&tenants, |limits| limits.max_bytes_per_trace);
+        if merge::trace::exceeds(&found.spans, bytes_max)? {
+            merge::trace::cut(&mut found.spans, bytes_max)?;
+            left_out.push(format!(
+                "Trace exceeds maximum size of {bytes_max} bytes, a partial trace is returned {SIZE_KEY}"
+            ));
+        }
     }
     if found.filtered {
         left_out.push(
             "Trace filtered, only a subset of spans matching the filter is returned".to_owned(),
         );
     }
-    let status = if left_out.is_empty() { PartialStatus::Complete } else { PartialStatus::Partial };
-    let message = left_out.join("; ");
-    let is_large = is_large(&found.resource_spans);
-    let (spans, memory) = (found.resource_spans, found.memory);
-    let rest = TraceByIdResponse {
-        trace: None,
-        metrics: Some(merge::stats::trace_metrics(&found.stats)),
-        status: status.into(),
-        message,
+    let form = match format {
+        Format::Protobuf => (format::PROTOBUF, Form::ProtobufResponse),
+        Format::Json => (format::JSON, Form::JsonResponse),
+        Format::Llm => (format::LLM, Form::Llm),
+        Format::Otlp => (format::OTLP_JSON, Form::Otlp),
     };
-    let answer = match format {
-        Format::Llm => {
-            memory.grow(merge::trace::encoded_bytes(&spans) * LLM_MEMORY_FACTOR)?;
-            let write = move || {
-                let _held = memory;
-                let trace = llm::trace(id, &spans, &found.stats, status, &rest.message);
-                format::serialized(&frontend, format::LLM, &trace)
-            };
-            if is_large { write_elsewhere(write).await? } else { write()? }
-        }
-        Format::Protobuf if is_large => {
-            streamed(format::PROTOBUF, TracePieces::wrapped_protobuf(spans, &rest), memory)
-        }
-        Format::Json if is_large => {
-            streamed(format::JSON, TracePieces::wrapped_json(spans, &rest), memory)
-        }
-        format => {
-            let trace = Some(Trace { resource_spans: spans });
-            format.write_reserved(&frontend, &TraceByIdResponse { trace, ..rest })?
-        }
-    };
-    Ok(format::with_headers(answer, &found.stats, &warnings))
+    let stats = found.stats;
+    let answer = TraceAnswer { id, found, message: left_out.join("; ") };
+    let response = respond(answer, form, unwritten.is_some()).await?;
+    Ok(format::with_headers(response, &stats, &warnings))
 }
 
-/// Returns an answer that is written while it is being sent. So the trace is in memory only once,
-/// as spans. `memory` is released after the last span, or when the client leaves.
-fn streamed(content_type: &'static str, pieces: TracePieces, memory: Reservation) -> Response {
-    let counted = Counted(memory.bytes() as u64);
-    let written = stream::unfold(Some((pieces, memory)), |state| async move {
-        let (mut pieces, memory) = state?;
+/// Returns a response with the content type and the form, or one for [`Unwritten`]. Errors: `Data`.
+async fn respond(
+    answer: TraceAnswer,
+    (content_type, form): (&'static str, Form),
+    is_unwritten: bool,
+) -> Result<Response> {
+    if is_unwritten {
+        return Ok(Extension(Arc::new(answer)).into_response());
+    }
+    let is_large = answer.found.spans.span_count() > SPANS_WRITTEN_HERE;
+    let write = move || -> Result<Response> {
+        let counted = Counted(answer.found.memory.bytes() as u64);
+        let mut pieces = TracePieces::new(answer, form)?;
+        let first = pieces.next().transpose()?.unwrap_or_default();
+        if pieces.has_ended() {
+            return Ok(format::body(content_type, first));
+        }
+        let mut response = format::body(content_type, streamed(first, pieces));
+        response.extensions_mut().insert(counted);
+        Ok(response)
+    };
+    if is_large { write_elsewhere(write).await } else { write() }
+}
+
+/// Returns a body that is written while it is being sent. The memory of the trace is released after
+/// the last piece, or when the client leaves.
+fn streamed(first: Bytes, pieces: TracePieces) -> Body {
+    let written = stream::unfold(Some(pieces), |pieces| async move {
+        let mut pieces = pieces?;
         // Each piece takes some milliseconds, which would delay the network threads.
         match tokio::task::spawn_blocking(move || (pieces.next(), pieces)).await {
-            Ok((Some(piece), pieces)) => Some((Ok(piece), Some((pieces, memory)))),
-            Ok((None, _)) => None,
-            Err(error) => Some((Err(error), None)),
+            Ok((piece, pieces)) => Some((piece?, Some(pieces))),
+            Err(error) => Some((Err(Error::internal("writing a trace").with_source(error)), None)),
         }
     });
-    let mut answer = format::body(content_type, Body::from_stream(written));
-    answer.extensions_mut().insert(counted);
-    answer
+    Body::from_stream(stream::iter([Ok(first)]).chain(written))
 }
 
 /// Runs `write` on a thread for blocking work, so that other requests need not wait. Stops it if

@@ -32,7 +32,7 @@ use axum::{
 };
 use skein_proto::otlp::{
     common::v1::{KeyValue, any_value::Value},
-    trace::v1::{ResourceSpans, Span},
+    trace::v1::ResourceSpans,
 };
 
 use crate::Frontend;
@@ -91,10 +91,6 @@ fn resource_attributes(resource: &ResourceSpans) -> &[KeyValue] {
 
 fn service_of(resource: &ResourceSpans) -> &str {
     text_of(resource_attributes(resource), SERVICE_NAME).unwrap_or(NO_SERVICE)
-}
-
-fn spans_of(resource: &ResourceSpans) -> impl Iterator<Item = &Span> {
-    resource.scope_spans.iter().flat_map(|scope| &scope.spans)
 }
 
 /// Returns an id as a number. A missing id is 0.

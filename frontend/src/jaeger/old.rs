@@ -183,13 +183,13 @@ async fn written(
     answer.push(r#"{"data":["#)?;
     let mut traces = reader.fetch(wanted);
     while let Some((id, mut trace)) = traces.try_next().await? {
-        if trace.resource_spans.is_empty() {
+        if trace.spans.is_empty() {
             missing.push(json!({ "msg": NOT_FOUND, "traceID": Id::of(&id.0) }));
             continue;
         }
-        reader.adjust(id, &mut trace.resource_spans, is_raw)?;
+        reader.adjust(id, &mut trace.spans, is_raw)?;
         answer.next_item()?;
-        old_json::write(&mut answer, id, &trace.resource_spans).await?;
+        old_json::write(&mut answer, id, &trace.spans).await?;
     }
     answer.push("]")?;
     Ok((answer, missing))

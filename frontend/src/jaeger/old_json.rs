@@ -2,7 +2,10 @@
 //! `ingest/src/foreign/jaeger/mod.rs`, so `skein load` reads the answers again.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde::{Serialize, Serializer, ser::SerializeStruct};
+use serde::{
+    Serialize, Serializer,
+    ser::{Error as _, SerializeStruct},
+};
 use skein_base::error::Result;
 use skein_net::response::ResponseBody;
 use skein_proto::otlp::{
@@ -13,7 +16,13 @@ use skein_proto::otlp::{
         status::StatusCode,
     },
 };
-use skein_spans::TraceId;
+use skein_spans::{
+    TraceId,
+    otlp::{
+        reader::SpanBuffer,
+        trace::{SpanHead, TraceSpans},
+    },
+};
 
 use super::{
     CLIENT_VERSION, SERVICE_NAME, WARNINGS, number_of, resource_attributes, service_of, text_of,
@@ -23,33 +32,40 @@ use super::{
 /// After this many spans, which take some milliseconds, other requests get the thread.
 const SPANS_IN_A_ROW: usize = 1_000;
 
-/// Appends a trace to `answer`, with its spans in the order of their start. Errors: `Exhausted`.
+/// The most tags that [`derived_tags`] returns.
+const DERIVED_TAGS_MAX: usize = 7;
+
+/// Appends a trace to `answer`, with its spans in the order of their start. Errors: `Data`,
+/// `Exhausted`.
 pub(super) async fn write(
     answer: &mut ResponseBody,
     id: TraceId,
-    trace: &[ResourceSpans],
+    trace: &TraceSpans,
 ) -> Result<()> {
-    let mut spans = Vec::new();
-    for (at, resource) in trace.iter().enumerate() {
-        for scope in &resource.scope_spans {
-            for span in &scope.spans {
-                spans.push((span, scope.scope.as_ref(), at + 1));
-            }
-        }
+    let mut processes: Vec<(String, &ResourceSpans)> = Vec::new();
+    let mut spans: Vec<(&SpanHead, usize)> = Vec::with_capacity(trace.span_count());
+    for (at, heads) in trace.by_resource().enumerate() {
+        processes.push((format!("p{}", at + 1), trace.resource(heads[0].place)));
+        spans.extend(heads.iter().map(|head| (head, at)));
     }
-    spans.sort_by_key(|(span, ..)| span.start_time_unix_nano);
-    answer.push(format!(r#"{{"traceID":"{}","spans":["#, Id::of(&id.0)))?;
+    spans.sort_by_key(|(head, _)| head.outline.start_unix_nano);
+    answer.push(r#"{"traceID":"#)?;
+    answer.json(&Id::of(&id.0))?;
+    answer.push(r#","spans":["#)?;
+    let mut buffer = SpanBuffer::default();
     for spans in spans.chunks(SPANS_IN_A_ROW) {
-        for &(span, scope, process) in spans {
+        for &(head, process) in spans {
+            let scope = trace.scope(head.place).scope.as_ref();
+            let span = trace.read(head, &mut buffer)?;
             answer.next_item()?;
-            answer.json(&OldSpan::of(span, scope, process))?;
+            answer.json(&OldSpan::of(span, scope, &processes[process].0))?;
         }
         tokio::task::yield_now().await;
     }
     answer.push(r#"],"processes":{"#)?;
-    for (at, resource) in trace.iter().enumerate() {
+    for (name, resource) in &processes {
         answer.next_item()?;
-        answer.push(format!(r#""p{}":"#, at + 1))?;
+        answer.push(format!(r#""{name}":"#))?;
         answer.json(&Process::of(resource))?;
     }
     answer.push(r#"},"warnings":null}"#)
@@ -65,16 +81,13 @@ impl Id {
     }
 }
 
-impl std::fmt::Display for Id {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let digits = if self.0 >> 64 == 0 { 16 } else { 32 };
-        write!(f, "{:0digits$x}", self.0)
-    }
-}
-
 impl Serialize for Id {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        // Formatting a number of 128 bits takes longer than writing a tag.
+        let mut digits = [0_u8; 32];
+        hex::encode_to_slice(self.0.to_be_bytes(), &mut digits).map_err(S::Error::custom)?;
+        let shown = if self.0 >> 64 == 0 { &digits[16..] } else { &digits[..] };
+        serializer.serialize_str(str::from_utf8(shown).map_err(S::Error::custom)?)
     }
 }
 
@@ -92,14 +105,15 @@ struct OldSpan<'a> {
     tags: Vec<Tag<'a>>,
     logs: Vec<Log<'a>>,
     #[serde(rename = "processID")]
-    process_id: String,
+    process_id: &'a str,
     warnings: Option<Vec<&'a str>>,
 }
 
 impl<'a> OldSpan<'a> {
-    fn of(span: &'a Span, scope: Option<&'a InstrumentationScope>, process: usize) -> Self {
+    fn of(span: &'a Span, scope: Option<&'a InstrumentationScope>, process_id: &'a str) -> Self {
         let attributes = span.attributes.iter().filter(|it| warnings_in(it).is_none());
-        let mut tags: Vec<Tag<'a>> = attributes.map(Tag::of).collect();
+        let mut tags: Vec<Tag<'a>> = Vec::with_capacity(span.attributes.len() + DERIVED_TAGS_MAX);
+        tags.extend(attributes.map(Tag::of));
         for tag in derived_tags(span, scope) {
             if !tags.contains(&tag) {
                 tags.push(tag);
@@ -114,7 +128,7 @@ impl<'a> OldSpan<'a> {
             duration: span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano) / 1000,
             tags,
             logs: span.events.iter().map(Log::of).collect(),
-            process_id: format!("p{process}"),
+            process_id,
             warnings: span.attributes.iter().find_map(warnings_in),
         }
     }
@@ -284,7 +298,7 @@ impl Serialize for Tag<'_> {
             TagValue::Bool(value) => tag.serialize_field("value", &value),
             TagValue::Other(value) if kind == "string" => {
                 let text = serde_json::to_string(&Plain(Some(value)));
-                tag.serialize_field("value", &text.map_err(serde::ser::Error::custom)?)
+                tag.serialize_field("value", &text.map_err(S::Error::custom)?)
             }
             TagValue::Other(value) => tag.serialize_field("value", &Plain(Some(value))),
         }?;

@@ -19,20 +19,17 @@ use skein_base::{
 };
 use skein_net::tenant::Tenants;
 use skein_proto::{
-    otlp::{
-        common::v1::{AnyValue, ArrayValue, KeyValue, any_value::Value},
-        trace::v1::ResourceSpans,
-    },
+    otlp::common::v1::{AnyValue, ArrayValue, KeyValue, any_value::Value},
     tempo::TraceSearchMetadata,
 };
 use skein_query::{
     SearchRequest, SearchResult, TraceFilter, TraceOrder, TraceRequest, TraceResult,
     warning::Warning,
 };
-use skein_spans::TraceId;
+use skein_spans::{TraceId, otlp::trace::TraceSpans};
 use skein_traceql::{FieldExpr, SpansetExpr};
 
-use super::{WARNINGS, filter::Conditions, spans_of};
+use super::{WARNINGS, filter::Conditions};
 use crate::{
     Frontend,
     http::HttpError,
@@ -262,7 +259,7 @@ impl<'a> TraceReader<'a> {
         for matches in search.filters.iter().cloned() {
             let filter = TraceFilter { matches, levels_below: Some(0), levels_above: Some(0) };
             let found = self.one(TraceRequest { filter: Some(filter), ..trace.clone() }).await?;
-            let mut passed = starting_within(&found.resource_spans, &search.starts);
+            let mut passed = starting_within(&found.spans, &search.starts);
             passed.retain(|span| left.as_ref().is_none_or(|left| left.contains(span)));
             if passed.is_empty() {
                 return Ok(false);
@@ -277,7 +274,7 @@ impl<'a> TraceReader<'a> {
             let request = request.clone();
             async move { self.frontend.queries.trace_by_id(&tenant, request).await }
         };
-        Ok(merge::trace::merge(ask_each(self.tenants, ask).await?))
+        merge::trace::merge(ask_each(self.tenants, ask).await?)
     }
 
     /// Returns the traces in their order. An unknown trace has no spans. Drop each trace before
@@ -286,12 +283,8 @@ impl<'a> TraceReader<'a> {
         let fetch = move |request: TraceRequest| async move {
             let id = request.id;
             let mut trace = self.one(request).await?;
-            let scopes =
-                trace.resource_spans.iter_mut().flat_map(|resource| &mut resource.scope_spans);
-            if let Some((message, first)) = merge::stats::cut_trace_message(&trace.stats)
-                .zip(scopes.flat_map(|it| &mut it.spans).next())
-            {
-                warn(&mut first.attributes, message);
+            if let Some(message) = merge::stats::cut_trace_message(&trace.stats) {
+                trace.spans.change_first(|first| warn(&mut first.attributes, message))?;
             }
             Ok((id, trace))
         };
@@ -304,27 +297,25 @@ impl<'a> TraceReader<'a> {
     pub(super) fn adjust(
         &self,
         id: TraceId,
-        trace: &mut Vec<ResourceSpans>,
+        trace: &mut TraceSpans,
         is_raw: bool,
     ) -> Result<(), HttpError> {
         if !is_raw {
             merge::shared_ids::separate(trace);
         }
         let bytes_max = self.frontend.strictest(self.tenants, |limits| limits.max_bytes_per_trace);
-        if bytes_max == 0 || merge::trace::encoded_bytes(trace) <= bytes_max {
+        if !merge::trace::exceeds(trace, bytes_max)? {
             return Ok(());
         }
-        let all = merge::trace::span_count(trace);
-        merge::trace::cut(trace, bytes_max);
+        let all = trace.span_count();
+        merge::trace::cut(trace, bytes_max)?;
         let too_large =
             format!("trace {} exceeds max_bytes_per_trace of {bytes_max}", id.to_short_hex());
-        let shown = merge::trace::span_count(trace);
-        let scopes = trace.iter_mut().flat_map(|resource| &mut resource.scope_spans);
-        let Some(first) = scopes.flat_map(|scope| &mut scope.spans).next() else {
+        if trace.is_empty() {
             return Err(HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, too_large));
-        };
-        warn(&mut first.attributes, format!("{too_large}: only {shown} of {all} spans are shown"));
-        Ok(())
+        }
+        let warning = format!("{too_large}: only {} of {all} spans are shown", trace.span_count());
+        Ok(trace.change_first(|first| warn(&mut first.attributes, warning))?)
     }
 }
 
@@ -352,12 +343,12 @@ fn has_shown_start(trace: &TraceSearchMetadata, starts: &RangeInclusive<u64>) ->
 }
 
 /// The id, kind and start of a span. A client span and its server span may share the id.
-type SpanKey = (Vec<u8>, i32, u64);
+type SpanKey = (u64, i32, u64);
 
-fn starting_within(trace: &[ResourceSpans], starts: &RangeInclusive<u64>) -> BTreeSet<SpanKey> {
-    let spans = trace.iter().flat_map(spans_of);
-    let within = spans.filter(|span| starts.contains(&span.start_time_unix_nano));
-    within.map(|span| (span.span_id.to_vec(), span.kind, span.start_time_unix_nano)).collect()
+fn starting_within(trace: &TraceSpans, starts: &RangeInclusive<u64>) -> BTreeSet<SpanKey> {
+    let spans = trace.heads().iter().map(|head| head.outline);
+    let within = spans.filter(|span| starts.contains(&span.start_unix_nano));
+    within.map(|span| (span.span_id, span.kind, span.start_unix_nano)).collect()
 }
 
 /// Returns the window in which a found trace is fetched. Without one, each trace would be looked up

@@ -27,7 +27,7 @@ use crate::{
     Frontend,
     http::{HttpError, Params},
     queue::Class,
-    trace_pieces::TracePieces,
+    trace_pieces::{Form, TraceAnswer, TracePieces},
     window::Times,
 };
 
@@ -120,9 +120,9 @@ pub(super) async fn summaries(
     answer.push(r#"{"summaries":["#)?;
     while let Some((id, trace)) = traces.try_next().await? {
         // Retention may have removed the trace since it was found.
-        if !trace.resource_spans.is_empty() {
+        if !trace.spans.is_empty() {
             answer.next_item()?;
-            answer.json(&Summary::of(id, &trace.resource_spans))?;
+            answer.json(&Summary::of(id, &trace.spans)?)?;
         }
     }
     answer.push("]}")?;
@@ -174,14 +174,15 @@ async fn written(
     answer.push(r#"{"result":{"resourceSpans":["#)?;
     let mut traces = reader.fetch(wanted);
     while let Some((id, mut trace)) = traces.try_next().await? {
-        if trace.resource_spans.is_empty() {
+        if trace.spans.is_empty() {
             continue;
         }
         has_spans = true;
-        reader.adjust(id, &mut trace.resource_spans, is_raw)?;
+        reader.adjust(id, &mut trace.spans, is_raw)?;
         answer.next_item()?;
-        for piece in TracePieces::otlp_items(std::mem::take(&mut trace.resource_spans)) {
-            answer.push(piece)?;
+        let trace = TraceAnswer { id, found: trace, message: String::new() };
+        for piece in TracePieces::new(trace, Form::OtlpItems)? {
+            answer.push(piece?)?;
             // Each piece takes some milliseconds.
             tokio::task::yield_now().await;
         }

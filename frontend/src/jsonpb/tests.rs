@@ -4,7 +4,7 @@ use skein_proto::{
     otlp::{
         common::v1::{ArrayValue, KeyValue, KeyValueList},
         resource::v1::Resource,
-        trace::v1::{Span, Status, span},
+        trace::v1::{ResourceSpans, Span, Status, span},
     },
     tempo,
 };

@@ -1,12 +1,9 @@
 //! Makes the answers of tools. Tempo's tools return a page of the API's JSON. Skein's own return the
 //! text that the command line shows, in at most [`CHARS_MAX`] characters. Warnings follow, uncut.
 
-use axum::{
-    body::Body,
-    http::{Request, StatusCode},
-};
+use axum::{body::Body, http::Request};
 use serde_json::{Value, json};
-use skein_base::clock::format_rfc3339;
+use skein_base::{clock::format_rfc3339, error::Error};
 use skein_changes::{Changes, Differences, Incident};
 use skein_spans::TraceId;
 
@@ -15,6 +12,7 @@ use super::{
     pages::{self, List, Page},
     rows,
     tools::{Call, Question},
+    trace_pages,
 };
 use crate::{
     advice::{Advice, AdviceAnswer},
@@ -39,8 +37,8 @@ const TRACE_LINES_MAX: usize = 48;
 const INCIDENTS_MAX: usize = 12;
 const DIFFERENCES_MAX: usize = 10;
 
-/// A decoded trace with its tree takes about this many times the memory of its protobuf.
-const TRACE_MEMORY_FACTOR: usize = 8;
+/// The memory of a span in the tree and the lines of a picture.
+const DRAWN_SPAN_BYTES: usize = 512;
 
 /// The text of a tool is in memory this many times: as it is, and escaped in the response, which
 /// can double its size.
@@ -53,6 +51,7 @@ const NO_TRACE: &str =
 pub(super) async fn answer(api: &Api<'_>, call: Call) -> Result<Vec<String>, String> {
     let text = match call {
         Call::Document(text, page) => return Ok(vec![pages::of_document(text, page)]),
+        Call::Request(request, List::Spans, page) => return of_spans(api, *request, page).await,
         Call::Request(request, list, page) => return of_request(api, *request, list, page).await,
         Call::Changes { window, service } => of_changes(api, &window, service).await?,
         Call::Differences { question, against } => of_differences(api, &question, against).await?,
@@ -81,10 +80,6 @@ async fn of_request(
     api.memory.grow(body.len() * TEXT_MEMORY_FACTOR).map_err(|error| error.to_string())?;
     let mut text = String::from_utf8_lossy(&body).into_owned();
     drop(body);
-    if uri.path().starts_with("/api/v2/traces/") && text == "{}" {
-        let of_filter = uri.query().map_or("", |_| "no span matches filter-query, or there is ");
-        return Err(format!("{of_filter}{NO_TRACE}"));
-    }
     let is_query = uri.path() == "/api/search" || uri.path().starts_with("/api/metrics/");
     if is_query && let Some(mut answer) = empty_answer(&text) {
         let of_question =
@@ -101,13 +96,43 @@ async fn of_request(
     if !page.holds_all(&text) {
         let memory = api.frontend.answer_memory();
         memory.grow(pages::working_bytes(&text)).map_err(|error| error.to_string())?;
-        let cut = tokio::task::spawn_blocking(move || {
+        let cut = move || {
             let _memory = memory;
             pages::of_json(text, list, page)
-        });
-        text = cut.await.map_err(|error| format!("internal error: {error}"))?;
+        };
+        text = elsewhere(cut).await?;
     }
     Ok([text].into_iter().chain(warnings).collect())
+}
+
+/// Returns a page of a trace, and then its warnings.
+async fn of_spans(
+    api: &Api<'_>,
+    request: Request<Body>,
+    mut page: Page,
+) -> Result<Vec<String>, String> {
+    let query = request.uri().query().unwrap_or_default();
+    let has_filter = query.split('&').any(|pair| pair.starts_with("q="));
+    let Some(answer) = api.trace(request).await? else {
+        let of_filter = if has_filter { "no span matches filter-query, or there is " } else { "" };
+        return Err(format!("{of_filter}{NO_TRACE}"));
+    };
+    let warnings = api.warnings.lock().clone();
+    if page.chars_max < usize::MAX {
+        page.chars_max = page.chars_max.saturating_sub(warnings.iter().map(String::len).sum());
+    }
+    let memory = api.frontend.answer_memory();
+    let text = elsewhere(move || trace_pages::render(answer, page, &memory)).await?;
+    api.memory.grow(text.len() * TEXT_MEMORY_FACTOR).map_err(|error| error.to_string())?;
+    Ok([text].into_iter().chain(warnings).collect())
+}
+
+/// Runs `work` on a thread for blocking work, since it would delay other answers on this one.
+async fn elsewhere<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| format!("internal error: {error}"))?.map_err(|error| error.to_string())
 }
 
 /// Returns the answer of a search or metrics query if it has no trace, and no value other than 0.
@@ -220,25 +245,28 @@ async fn of_differences(
 }
 
 async fn of_trace(api: &Api<'_>, id: TraceId) -> Result<String, String> {
-    let response =
-        api.send(get(&format!("/api/traces/{id}"), &[])?, "application/protobuf").await?;
-    if response.status() == StatusCode::NOT_FOUND {
-        return Err(NO_TRACE.to_owned());
-    }
-    let body = whole(response).await?;
+    let answer = api.trace(get(&format!("/api/traces/{id}"), &[])?).await?;
+    let answer = answer.ok_or_else(|| NO_TRACE.to_owned())?;
     let memory = api.frontend.answer_memory();
-    memory.grow(body.len() * TRACE_MEMORY_FACTOR).map_err(|error| error.to_string())?;
-    let trace = Trace::read(body, api).await.map_err(|error| error.to_string())?;
-    // Drawing a large trace takes long, and would delay other answers on this thread.
+    let assemble = move || {
+        let spans = answer.found.spans.messages(&memory)?;
+        let drawn_bytes = answer.found.spans.span_count() * DRAWN_SPAN_BYTES;
+        drop(answer);
+        // A trace with clock skew is copied.
+        memory.grow(memory.bytes() + drawn_bytes)?;
+        Ok((spans, memory))
+    };
+    let (spans, memory) = elsewhere(assemble).await?;
+    let trace = Trace::of(spans, api).await;
     let draw = move || {
         let _memory = memory;
-        fitting(
+        Ok(fitting(
             TRACE_LINES_MAX,
             |lines| lines * 2 / 3,
             |lines| trace.render(Style { screen: TRACE_SCREEN, detail: Detail::Brief(lines) }),
-        )
+        ))
     };
-    tokio::task::spawn_blocking(draw).await.map_err(|error| format!("internal error: {error}"))
+    elsewhere(draw).await
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Sends requests to the query API of this process, on behalf of the caller of a tool.
 
+use std::sync::Arc;
+
 use axum::{
     Router,
     body::{Body, to_bytes},
@@ -14,7 +16,13 @@ use skein_base::{error::Error, memory::Reservation};
 use skein_net::tenant::TENANT_HEADER;
 use tower::ServiceExt;
 
-use crate::{Frontend, text::trace::Statements, user::User};
+use crate::{
+    Frontend,
+    http::{LLM_ASKED, Unwritten},
+    text::trace::Statements,
+    trace_pieces::TraceAnswer,
+    user::User,
+};
 
 /// The query API as one caller sees it. All errors are texts for the model.
 pub(super) struct Api<'a> {
@@ -72,6 +80,21 @@ impl Api<'_> {
             Ok(response) => Ok(response),
             Err(never) => match never {},
         }
+    }
+
+    /// Sends a request for a trace, and returns the trace unwritten. Returns None if it has no span.
+    pub(super) async fn trace(
+        &self,
+        mut request: Request<Body>,
+    ) -> Result<Option<TraceAnswer>, String> {
+        request.extensions_mut().insert(Unwritten);
+        let mut response = self.send(request, LLM_ASKED).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let answer = response.extensions_mut().remove::<Arc<TraceAnswer>>();
+        whole(response).await?;
+        Ok(answer.and_then(Arc::into_inner).filter(|answer| !answer.found.spans.is_empty()))
     }
 
     /// Sends a request, and reads its answer as JSON.

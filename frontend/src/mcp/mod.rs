@@ -15,6 +15,7 @@
 //! | `api` | sends these requests on behalf of the caller |
 //! | `answers`, `rows` | make the results: JSON with advice, and short texts |
 //! | `pages` | cuts JSON and documents to a size that fits a model's context |
+//! | `trace_pages` | renders only those spans of a trace that are on a page |
 //! | `documents` | the documentation, as MCP resources and for two of the tools |
 
 mod answers;
@@ -23,6 +24,7 @@ mod documents;
 mod pages;
 mod rows;
 mod tools;
+mod trace_pages;
 
 use std::{
     future::Future,

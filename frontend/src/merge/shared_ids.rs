@@ -2,7 +2,8 @@
 //! allows. Grafana finds spans by their id, and would otherwise draw one of them twice. Only the
 //! answer changes; stored spans keep their ids.
 
-use skein_proto::otlp::trace::v1::{ResourceSpans, Span, span::SpanKind};
+use skein_proto::otlp::trace::v1::span::SpanKind;
+use skein_spans::otlp::{reader::SpanOutline, trace::TraceSpans};
 
 /// A server span that had the id of a client span. The fields are in the order of sorting.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -14,53 +15,44 @@ struct Server {
 
 /// Gives each server span with the id of a client span the lowest unused id, and makes it a child
 /// of the client. The children of the shared id become children of the server.
-pub(crate) fn separate(trace: &mut [ResourceSpans]) {
-    let clients = spans(trace).filter(|span| span.kind == SpanKind::Client as i32);
-    let clients = sorted(clients.map(|span| number(&span.span_id)));
-    let is_shared = |span: &Span| {
-        span.kind == SpanKind::Server as i32
-            && clients.binary_search(&number(&span.span_id)).is_ok()
+pub(crate) fn separate(trace: &mut TraceSpans) {
+    let spans = || trace.heads().iter().map(|head| &head.outline);
+    let clients = spans().filter(|span| span.kind == SpanKind::Client as i32);
+    let clients = sorted(clients.map(|span| span.span_id));
+    let is_shared = |span: &SpanOutline| {
+        span.kind == SpanKind::Server as i32 && clients.binary_search(&span.span_id).is_ok()
     };
-    if !spans(trace).any(|span| is_shared(span)) {
+    if !spans().any(is_shared) {
         return;
     }
     // The id of a missing parent counts as used. Otherwise a server would adopt its orphans.
-    let used =
-        sorted(spans(trace).flat_map(|span| [number(&span.span_id), number(&span.parent_span_id)]));
+    let used = sorted(spans().flat_map(|span| [span.span_id, span.parent_span_id.unwrap_or(0)]));
     let unused = (1_u64..).filter(|id| used.binary_search(id).is_err());
-    let (mut shared, others): (Vec<_>, Vec<_>) = spans(trace).partition(|span| is_shared(span));
+    let (mut shared, others): (Vec<_>, Vec<_>) =
+        trace.outlines_mut().partition(|span| is_shared(span));
     // The new ids must not depend on the order in which the spans are stored.
-    shared.sort_by_key(|span| (span.start_time_unix_nano, number(&span.span_id)));
+    shared.sort_by_key(|span| (span.start_unix_nano, span.span_id));
     let servers = sorted(shared.into_iter().zip(unused).map(|(span, own_id)| {
-        span.parent_span_id = std::mem::replace(&mut span.span_id, own_id.to_be_bytes().to_vec());
-        let shared_id = number(&span.parent_span_id);
-        Server { shared_id, start_unix_nano: span.start_time_unix_nano, own_id }
+        let shared_id = std::mem::replace(&mut span.span_id, own_id);
+        span.parent_span_id = Some(shared_id);
+        Server { shared_id, start_unix_nano: span.start_unix_nano, own_id }
     }));
     // A client that names itself as its parent would form a cycle with its server.
-    for span in others.into_iter().filter(|span| span.parent_span_id != span.span_id) {
+    for span in others.into_iter().filter(|span| span.parent_span_id != Some(span.span_id)) {
         if let Some(server) = parent_of(span, &servers) {
-            span.parent_span_id = server.own_id.to_be_bytes().to_vec();
+            span.parent_span_id = Some(server.own_id);
         }
     }
 }
 
 /// Returns the server that had the id of the parent of `child`. If a proxy has repeated a call,
 /// there are several. Then the last one that began before the child is its parent, else the first.
-fn parent_of<'a>(child: &Span, servers: &'a [Server]) -> Option<&'a Server> {
-    let id = number(&child.parent_span_id);
+fn parent_of<'a>(child: &SpanOutline, servers: &'a [Server]) -> Option<&'a Server> {
+    let id = child.parent_span_id?;
     let later = servers.partition_point(|server| {
-        (server.shared_id, server.start_unix_nano) <= (id, child.start_time_unix_nano)
+        (server.shared_id, server.start_unix_nano) <= (id, child.start_unix_nano)
     });
     servers[later.saturating_sub(1)..].iter().take(2).find(|server| server.shared_id == id)
-}
-
-fn spans(trace: &mut [ResourceSpans]) -> impl Iterator<Item = &mut Span> {
-    let scopes = trace.iter_mut().flat_map(|resource| &mut resource.scope_spans);
-    scopes.flat_map(|scope| &mut scope.spans)
-}
-
-fn number(id: &[u8]) -> u64 {
-    id.try_into().map_or(0, u64::from_be_bytes)
 }
 
 fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {

@@ -1,57 +1,56 @@
-//! Joins the parts of a trace, and cuts a trace to a size.
+//! Joins the parts of a trace, measures it as protobuf, and cuts it to a size.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, mem::take};
 
-use prost::{Message, encoding::encoded_len_varint};
+use prost::Message;
+use skein_base::{error::Result, stop};
 use skein_proto::otlp::trace::v1::{ResourceSpans, Span};
 use skein_query::TraceResult;
+use skein_spans::otlp::{
+    assemble::Place, reader::SpanBuffer, trace::TraceSpans, wire::bytes_field_length,
+};
 
 /// Joins the parts of a trace. If a span has the same id and kind as a span of an earlier part, it
 /// is dropped. Several parts are sorted by time, while a single part keeps its order. Afterwards
-/// every span has a status, and every group of spans has a resource and a scope.
-pub(crate) fn merge(results: Vec<TraceResult>) -> TraceResult {
+/// every span has a status, and every group of spans has a resource and a scope: Tempo always returns
+/// them, and Grafana fails without them. Errors: `Data`, `Exhausted`.
+pub(crate) fn merge(results: Vec<TraceResult>) -> Result<TraceResult> {
     let mut merged = TraceResult::default();
-    let mut known: HashSet<(Vec<u8>, i32)> = HashSet::new();
-    let mut parts = 0;
-    let only_one = results.iter().filter(|result| !result.resource_spans.is_empty()).count() < 2;
-    for mut result in results {
+    let mut parts: Vec<TraceResult> = Vec::new();
+    for result in results {
         merged.stats = merged.stats.plus(&result.stats);
         merged.filtered |= result.filtered;
-        merged.memory.absorb(std::mem::take(&mut result.memory));
-        if result.resource_spans.is_empty() {
-            continue;
+        if !result.spans.is_empty() {
+            parts.push(result);
         }
-        parts += 1;
-        if !only_one {
-            // Compare only with earlier parts. If two spans of the same part have the same id,
-            // their sender gave it to both, so both stay.
-            let earlier = known.clone();
-            retain_spans(&mut result.resource_spans, |span| {
-                let identity = (span.span_id.clone(), span.kind);
-                let new = !earlier.contains(&identity);
-                known.insert(identity);
-                new
-            });
-        }
-        merged.resource_spans.append(&mut result.resource_spans);
     }
-    if parts > 1 {
-        sort(&mut merged.resource_spans);
-    }
-    complete(&mut merged.resource_spans);
-    merged
+    merged.spans = match &mut parts[..] {
+        [only] => take(&mut only.spans),
+        several => joined(several)?.into(),
+    };
+    parts.into_iter().for_each(|part| merged.memory.absorb(part.memory));
+    merged.spans.complete();
+    Ok(merged)
 }
 
-/// Adds an empty message for each missing resource, scope and status. Tempo always returns them,
-/// and Grafana fails without them.
-fn complete(resource_spans: &mut [ResourceSpans]) {
-    for resource in resource_spans {
-        resource.resource.get_or_insert_default();
-        for scope in &mut resource.scope_spans {
-            scope.scope.get_or_insert_default();
-            scope.spans.iter_mut().for_each(|span| _ = span.status.get_or_insert_default());
-        }
+fn joined(parts: &[TraceResult]) -> Result<Vec<ResourceSpans>> {
+    let mut trace: Vec<ResourceSpans> = Vec::new();
+    let mut known: HashSet<(Vec<u8>, i32)> = HashSet::new();
+    for part in parts {
+        let mut spans = part.resource_spans()?;
+        // Compare only with earlier parts. If two spans of the same part have the same id, their
+        // sender gave it to both, so both stay.
+        let earlier = known.clone();
+        retain_spans(&mut spans, |span| {
+            let identity = (span.span_id.clone(), span.kind);
+            let new = !earlier.contains(&identity);
+            known.insert(identity);
+            new
+        });
+        trace.append(&mut spans);
     }
+    sort(&mut trace);
+    Ok(trace)
 }
 
 /// Keeps the spans for which `keep` is true, and drops scopes and resources without spans.
@@ -88,55 +87,94 @@ fn sort(resource_spans: &mut [ResourceSpans]) {
     });
 }
 
-/// Returns the number of spans of a trace.
-pub(crate) fn span_count(resource_spans: &[ResourceSpans]) -> usize {
-    resource_spans
-        .iter()
-        .flat_map(|resource| &resource.scope_spans)
-        .map(|scope| scope.spans.len())
-        .sum()
+/// The sizes of the messages of a trace as protobuf. Those without spans are left out.
+#[derive(Debug, Default)]
+pub(crate) struct Sizes {
+    pub(crate) trace: usize,
+    /// Each `ResourceSpans`, in order.
+    pub(crate) resources: Vec<usize>,
+    /// Each `ScopeSpans`, in order.
+    pub(crate) scopes: Vec<usize>,
 }
 
-/// Returns the size of a trace as protobuf.
-pub(crate) fn encoded_bytes(resource_spans: &[ResourceSpans]) -> usize {
-    resource_spans.iter().map(field_bytes).sum()
+impl Sizes {
+    /// Measures a trace. Cost: reads each span. Errors: `Data`, `Cancelled`.
+    pub(crate) fn of(trace: &TraceSpans) -> Result<Self> {
+        let mut sizes = Self::default();
+        let mut buffer = SpanBuffer::default();
+        for of_resource in trace.by_resource() {
+            let mut resource_bytes = own_bytes(trace.resource(of_resource[0].place));
+            for of_scope in of_resource.chunk_by(|one, next| one.place == next.place) {
+                let mut scope_bytes = trace.scope(of_scope[0].place).encoded_len();
+                for heads in of_scope.chunks(stop::ROWS_BETWEEN_CHECKS) {
+                    stop::check()?;
+                    for head in heads {
+                        scope_bytes += field_bytes(&*trace.read(head, &mut buffer)?);
+                    }
+                }
+                sizes.scopes.push(scope_bytes);
+                resource_bytes += bytes_field_length(scope_bytes);
+            }
+            sizes.resources.push(resource_bytes);
+            sizes.trace += bytes_field_length(resource_bytes);
+        }
+        Ok(sizes)
+    }
+}
+
+/// Returns the size of a resource without its scopes.
+fn own_bytes(resource: &ResourceSpans) -> usize {
+    let schema_url = Some(resource.schema_url.len()).filter(|&bytes| bytes > 0);
+    resource.resource.as_ref().map_or(0, field_bytes) + schema_url.map_or(0, bytes_field_length)
 }
 
 /// Returns the size of a message as a field whose number is below 16.
 fn field_bytes(message: &impl Message) -> usize {
-    let bytes = message.encoded_len();
-    1 + encoded_len_varint(bytes as u64) + bytes
+    bytes_field_length(message.encoded_len())
+}
+
+/// Returns true if a trace has more than `bytes_max` as protobuf. 0 means no limit. Errors: see
+/// [`Sizes::of`].
+pub(crate) fn exceeds(trace: &TraceSpans, bytes_max: usize) -> Result<bool> {
+    Ok(bytes_max > 0 && Sizes::of(trace)?.trace > bytes_max)
 }
 
 /// Keeps the first spans whose total size is within `bytes_max`, including their resources and
-/// scopes.
-pub(crate) fn cut(resource_spans: &mut Vec<ResourceSpans>, bytes_max: usize) {
-    let mut left = bytes_max;
-    let mut full = false;
-    resource_spans.retain_mut(|resource| {
-        let mut outer =
-            resource.resource.as_ref().map_or(0, field_bytes) + resource.schema_url.len() + 16;
-        resource.scope_spans.retain_mut(|scope| {
-            let mut header =
-                outer + scope.scope.as_ref().map_or(0, field_bytes) + scope.schema_url.len() + 16;
-            scope.spans.retain(|span| {
-                let bytes = header + field_bytes(span);
-                full |= bytes > left;
-                if full {
-                    return false;
-                }
-                left -= bytes;
-                (header, outer) = (0, 0);
-                true
-            });
-            !scope.spans.is_empty()
-        });
-        !resource.scope_spans.is_empty()
-    });
+/// scopes. Errors: `Data`.
+pub(crate) fn cut(trace: &mut TraceSpans, bytes_max: usize) -> Result<()> {
+    /// The most bytes of the keys and lengths of a resource or a scope, and of its schema URL.
+    const HEADER_BYTES: usize = 16;
+    let mut buffer = SpanBuffer::default();
+    let mut previous: Option<Place> = None;
+    let mut bytes = 0;
+    let mut count = 0;
+    for head in trace.heads() {
+        if previous.is_none_or(|place| place.resource != head.place.resource) {
+            let resource = trace.resource(head.place);
+            bytes += resource.resource.as_ref().map_or(0, field_bytes);
+            bytes += resource.schema_url.len() + HEADER_BYTES;
+        }
+        if previous != Some(head.place) {
+            let scope = trace.scope(head.place);
+            bytes += scope.scope.as_ref().map_or(0, field_bytes);
+            bytes += scope.schema_url.len() + HEADER_BYTES;
+        }
+        bytes += field_bytes(&*trace.read(head, &mut buffer)?);
+        if bytes > bytes_max {
+            break;
+        }
+        previous = Some(head.place);
+        count += 1;
+    }
+    trace.truncate(count);
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_base::memory::Reservation;
     use skein_proto::otlp::trace::v1::ScopeSpans;
 
     use super::*;
@@ -154,13 +192,15 @@ mod tests {
     fn part(spans: Vec<Span>) -> TraceResult {
         let scope_spans = vec![ScopeSpans { spans, ..Default::default() }];
         TraceResult {
-            resource_spans: vec![ResourceSpans { scope_spans, ..Default::default() }],
+            spans: vec![ResourceSpans { scope_spans, ..Default::default() }].into(),
             ..Default::default()
         }
     }
 
-    fn ids(trace: &[ResourceSpans]) -> Vec<Vec<u8>> {
+    fn ids(trace: &TraceSpans) -> Vec<Vec<u8>> {
         trace
+            .messages(&Reservation::default())
+            .unwrap()
             .iter()
             .map(|resource| {
                 resource
@@ -179,7 +219,7 @@ mod tests {
             part(vec![span(2, 1, 9), span(1, 1, 5), span(2, 1, 7)]),
             TraceResult::default(),
         ]);
-        assert_eq!(ids(&merged.resource_spans), [[2, 1, 2]]);
+        assert_eq!(ids(&merged.unwrap().spans), [[2, 1, 2]]);
     }
 
     #[test]
@@ -189,19 +229,19 @@ mod tests {
             part(vec![span(3, 1, 1), span(3, 2, 7), span(1, 1, 2)]),
             part(vec![span(1, 1, 0)]),
         ]);
-        assert_eq!(ids(&merged.resource_spans), [vec![1, 3], vec![2, 3]]);
+        assert_eq!(ids(&merged.unwrap().spans), [vec![1, 3], vec![2, 3]]);
     }
 
     #[test]
     fn a_cut_trace_stays_within_its_size() {
-        let whole = part((0..50).map(|id| span(id, 1, u64::from(id))).collect()).resource_spans;
+        let whole = || part((0..50).map(|id| span(id, 1, u64::from(id))).collect()).spans;
         for bytes_max in [0, 20, 100, 1000, 100_000] {
-            let mut trace = whole.clone();
-            cut(&mut trace, bytes_max);
-            assert!(encoded_bytes(&trace) <= bytes_max);
+            let mut trace = whole();
+            cut(&mut trace, bytes_max).unwrap();
+            assert!(Sizes::of(&trace).unwrap().trace <= bytes_max);
         }
-        let mut trace = whole.clone();
-        cut(&mut trace, encoded_bytes(&whole) - 1);
+        let mut trace = whole();
+        cut(&mut trace, Sizes::of(&whole()).unwrap().trace - 1).unwrap();
         let kept = ids(&trace)[0].len();
         assert!((45..50).contains(&kept), "{kept}");
     }

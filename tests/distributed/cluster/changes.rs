@@ -40,7 +40,7 @@ async fn spans_flushed_during_a_query_count_once() {
             .trace_by_id(&TenantId::single(), TraceRequest::whole(id))
             .await
             .unwrap()
-            .resource_spans
+            .spans
             .is_empty()
     );
     let batches = cluster.coordinator.run(&before).await.unwrap();

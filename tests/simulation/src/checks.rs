@@ -187,7 +187,7 @@ impl Check<'_> {
         let request = TraceRequest::whole(TraceId(id.to_be_bytes()));
         let query = self.reader.engine.trace_by_id(&self.model.id, request);
         let Some(answer) = self.ask("trace by id", query).await else { return };
-        let scopes = answer.resource_spans.into_iter().flat_map(|it| it.scope_spans);
+        let scopes = answer.resource_spans().unwrap().into_iter().flat_map(|it| it.scope_spans);
         let rows = scopes.flat_map(|scope| scope.spans).map(|mut found| {
             found.attributes.sort_by(|a, b| a.key.cmp(&b.key));
             found.status.take_if(|status| *status == Default::default());

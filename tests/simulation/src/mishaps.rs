@@ -232,7 +232,7 @@ impl Simulation {
             let request = TraceRequest::whole(TraceId(new.first().unwrap().to_be_bytes()));
             let found =
                 self.run(async |node| node.reader.engine.trace_by_id(&tenant, request).await);
-            assert!(!found.unwrap().unwrap().resource_spans.is_empty());
+            assert!(!found.unwrap().unwrap().spans.is_empty());
             self.flush();
             self.request_indexing();
             self.restart(0);

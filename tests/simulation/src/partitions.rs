@@ -215,12 +215,9 @@ impl Cluster {
         let engine =
             Engine::new(store, catalog, Arc::new(Answers(live)), EngineSettings::default());
         let trace = engine.trace_by_id(&tenant, TraceRequest::whole(TRACE)).await.unwrap();
-        let spans: Vec<_> = trace
-            .resource_spans
-            .iter()
-            .flat_map(|it| &it.scope_spans)
-            .flat_map(|it| &it.spans)
-            .collect();
+        let trace = trace.resource_spans().unwrap();
+        let spans: Vec<_> =
+            trace.iter().flat_map(|it| &it.scope_spans).flat_map(|it| &it.spans).collect();
         for (id, _) in self.acknowledged.iter().filter(|(_, it)| it.0 == tenant && it.1 <= until) {
             assert_eq!(
                 spans.iter().filter(|it| it.span_id == id.to_be_bytes()).count(),

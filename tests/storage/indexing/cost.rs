@@ -182,7 +182,7 @@ impl Query<'_> {
             Self::Trace(id) => {
                 let request = TraceRequest::whole(TraceId(id.to_be_bytes()));
                 let trace = engine.trace_by_id(&tenant, request).await.unwrap();
-                otlp::canonical(&trace.resource_spans).len() as u64
+                otlp::canonical(&trace.resource_spans().unwrap()).len() as u64
             }
         }
     }

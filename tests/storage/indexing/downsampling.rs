@@ -337,8 +337,10 @@ mod soak {
             for id in facts.iter().filter(|(_, facts)| facts.2).map(|(id, _)| id.to_be_bytes()) {
                 let trace =
                     engine.trace_by_id(&tenant(), TraceRequest::whole(TraceId(id))).await.unwrap();
-                let mut digests: Vec<u64> =
-                    otlp::canonical(&trace.resource_spans).iter().map(otlp::digest).collect();
+                let mut digests: Vec<u64> = otlp::canonical(&trace.resource_spans().unwrap())
+                    .iter()
+                    .map(otlp::digest)
+                    .collect();
                 digests.sort_unstable();
                 assert_eq!(digests, sent[&id], "{}", otlp::hex(&id));
             }

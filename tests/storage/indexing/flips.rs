@@ -173,7 +173,8 @@ async fn results(world: &Compactors, is_slow_store: bool) -> Vec<Result<BTreeSet
         let found =
             engine.trace_by_id(&tenant, TraceRequest::whole(TraceId(id.to_be_bytes()))).await;
         results.push(found.map(|found| {
-            let scopes = found.resource_spans.iter().flat_map(|it| &it.scope_spans);
+            let found = found.resource_spans().unwrap();
+            let scopes = found.iter().flat_map(|it| &it.scope_spans);
             scopes.flat_map(|it| &it.spans).map(|span| format!("{span:?}")).collect()
         }));
     }

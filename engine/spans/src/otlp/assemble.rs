@@ -1,18 +1,14 @@
-//! Converts rows of the span table back to OTLP, as `ResourceSpans`. Queries for whole traces
-//! answer with these messages.
+//! Converts rows of the span table back to OTLP, as `ResourceSpans`, for code that changes spans or
+//! needs many at once. Code that only writes them uses a [`SpanReader`].
 
-use std::{
-    collections::{
-        HashMap,
-        hash_map::Entry::{Occupied, Vacant},
-    },
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use arrow::{
     array::{Array, ListArray},
     record_batch::RecordBatch,
 };
+use foldhash::fast::RandomState;
+use hashbrown::HashMap;
 use prost::Message;
 use skein_base::{
     error::{Error, Result},
@@ -21,14 +17,13 @@ use skein_base::{
 };
 use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value},
-    trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span},
+    trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
 
-use super::wire::Fields;
+use super::reader::SpanReader;
 use crate::{
-    builder::{ODD_PARENT_IS_ZERO, ODD_STATUS_IS_EMPTY},
-    read::{ColumnFinder, Texts, Typed, binary_opt, ints, list_items, list_opt, small_ints, texts},
-    schema::{AttributeField, RARE, SpanSchema},
+    read::{Typed, small_ints},
+    schema::SpanSchema,
     shared::SharedSnapshot,
     weight::{resource_bytes, scope_bytes, span_bytes},
 };
@@ -36,14 +31,84 @@ use crate::{
 /// A resource or a scope in its stored form.
 type Entry = Arc<[u8]>;
 
+/// The position of a resource in a list of `ResourceSpans`, and that of a scope in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs)]
+pub struct Place {
+    pub resource: u32,
+    pub scope: u32,
+}
+
+/// Collects the distinct resources and scopes of spans, in the order of their first span.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    pub(super) frame: Vec<ResourceSpans>,
+    /// The memory of the resources and scopes.
+    pub(super) bytes: usize,
+    by_resource: HashMap<Entry, u32, RandomState>,
+    by_scope: HashMap<(u32, Entry), u32, RandomState>,
+    /// The places by the ids in the current tables, so that entries are not hashed for each span.
+    by_ids: HashMap<(i32, i32), Place, RandomState>,
+}
+
+impl Places {
+    /// Returns the place of a resource and a scope, each given as a table and an id. Adds them if they
+    /// are new. Errors: `Data`.
+    pub(super) fn find(
+        &mut self,
+        (resources, resource_id): (&SharedSnapshot, i32),
+        (scopes, scope_id): (&SharedSnapshot, i32),
+    ) -> Result<Place> {
+        if let Some(place) = self.by_ids.get(&(resource_id, scope_id)) {
+            return Ok(*place);
+        }
+        let entry = |table: &SharedSnapshot, id: i32| {
+            let entry = table.entries().get(id as usize).cloned();
+            entry.ok_or_else(|| Error::data(format!("shared entry {id} is missing")))
+        };
+        let schema_url = |table: &SharedSnapshot, id: i32| {
+            String::from_utf8_lossy(table.schema_url(id as usize)).into_owned()
+        };
+        let resource =
+            *self.by_resource.entry(entry(resources, resource_id)?).or_insert_with(|| {
+                let new = ResourceSpans {
+                    resource: resources.resource(resource_id as usize),
+                    scope_spans: Vec::new(),
+                    schema_url: schema_url(resources, resource_id),
+                };
+                self.bytes += resource_bytes(&new);
+                self.frame.push(new);
+                self.frame.len() as u32 - 1
+            });
+        let scope =
+            *self.by_scope.entry((resource, entry(scopes, scope_id)?)).or_insert_with(|| {
+                let new = ScopeSpans {
+                    scope: scopes.scope(scope_id as usize),
+                    spans: Vec::new(),
+                    schema_url: schema_url(scopes, scope_id),
+                };
+                self.bytes += scope_bytes(&new);
+                let list = &mut self.frame[resource as usize].scope_spans;
+                list.push(new);
+                list.len() as u32 - 1
+            });
+        let place = Place { resource, scope };
+        self.by_ids.insert((resource_id, scope_id), place);
+        Ok(place)
+    }
+}
+
+/// Grows `memory` to at least `bytes`, in steps, so that it does not grow for each span.
+pub(super) fn reserve(memory: &Reservation, bytes: usize) -> Result<()> {
+    if bytes > memory.bytes() { memory.settle(bytes + bytes / 16) } else { Ok(()) }
+}
+
 /// Groups spans by resource and scope. Both stay in order of their first span.
 #[derive(Debug, Default)]
 pub struct TraceAssembler<'m> {
-    resource_spans: Vec<ResourceSpans>,
-    by_shared: HashMap<(Entry, Entry), (usize, usize)>,
-    by_resource: HashMap<Entry, usize>,
-    /// The memory of the messages so far.
-    bytes: usize,
+    places: Places,
+    /// The memory of the spans so far.
+    span_bytes: usize,
     memory: Option<&'m Reservation>,
 }
 
@@ -64,287 +129,44 @@ impl<'m> TraceAssembler<'m> {
         resources: &SharedSnapshot,
         scopes: &SharedSnapshot,
     ) -> Result<()> {
-        let reader = SpanReader::new(batch, schema)?;
-        let (resource_ids, scope_ids) =
-            (small_ints(batch, "resource_id")?, small_ints(batch, "scope_id")?);
-        // Finding a place by its entries hashes all their bytes, so do that once and not per span.
-        let mut places = HashMap::new();
+        let rows: Vec<usize> = rows.collect();
+        let Some((&first, &last)) = rows.iter().min().zip(rows.iter().max()) else { return Ok(()) };
+        let reader = SpanReader::new(batch, schema, first..last + 1)?;
+        let resource_ids = small_ints(batch, "resource_id")?;
+        let scope_ids = small_ints(batch, "scope_id")?;
+        self.places.by_ids.clear();
         for row in rows {
             if row % stop::ROWS_BETWEEN_CHECKS == 0 {
                 stop::check()?;
             }
             let span = reader.span(row)?;
-            let (resource, scope) =
-                (resource_ids.value(row) as usize, scope_ids.value(row) as usize);
-            let (at, within) = match places.entry((resource, scope)) {
-                Occupied(known) => *known.get(),
-                Vacant(new) => *new.insert(self.place_of(resources, resource, scopes, scope)?),
-            };
+            let resource = (resources, resource_ids.value(row));
+            let place = self.places.find(resource, (scopes, scope_ids.value(row)))?;
             if let Some(memory) = self.memory {
-                self.bytes += size_of::<Span>() + span_bytes(&span);
-                if self.bytes > memory.bytes() {
-                    memory.settle(self.bytes + self.bytes / 16)?;
-                }
+                self.span_bytes += size_of::<Span>() + span_bytes(&span);
+                reserve(memory, self.places.bytes + self.span_bytes)?;
             }
-            self.resource_spans[at].scope_spans[within].spans.push(span);
+            let resource = &mut self.places.frame[place.resource as usize];
+            resource.scope_spans[place.scope as usize].spans.push(span);
         }
         Ok(())
     }
 
-    /// Returns the position of a resource, and of a scope in it. Adds them if they are new.
-    fn place_of(
-        &mut self,
-        resources: &SharedSnapshot,
-        resource: usize,
-        scopes: &SharedSnapshot,
-        scope: usize,
-    ) -> Result<(usize, usize)> {
-        let entry = |table: &SharedSnapshot, id: usize| {
-            table
-                .entries()
-                .get(id)
-                .cloned()
-                .ok_or_else(|| Error::data(format!("shared entry {id} is missing")))
-        };
-        let (resource_key, scope_key) = (entry(resources, resource)?, entry(scopes, scope)?);
-        let all = &mut self.resource_spans;
-        let at = *self.by_resource.entry(resource_key.clone()).or_insert_with(|| {
-            let schema_url = String::from_utf8_lossy(resources.schema_url(resource)).into_owned();
-            all.push(ResourceSpans {
-                resource: resources.resource(resource),
-                scope_spans: Vec::new(),
-                schema_url,
-            });
-            self.bytes += all.last().map_or(0, resource_bytes);
-            all.len() - 1
-        });
-        let (at, within) = *self.by_shared.entry((resource_key, scope_key)).or_insert_with(|| {
-            let schema_url = String::from_utf8_lossy(scopes.schema_url(scope)).into_owned();
-            let list = &mut all[at].scope_spans;
-            list.push(ScopeSpans { scope: scopes.scope(scope), spans: Vec::new(), schema_url });
-            self.bytes += list.last().map_or(0, scope_bytes);
-            (at, list.len() - 1)
-        });
-        Ok((at, within))
-    }
-
     /// Returns the spans. Frees memory that was reserved but not used.
-    pub fn finish(mut self) -> Vec<ResourceSpans> {
-        self.resource_spans
+    pub fn finish(self) -> Vec<ResourceSpans> {
+        let mut resource_spans = self.places.frame;
+        resource_spans
             .iter_mut()
             .flat_map(|resource| &mut resource.scope_spans)
             .for_each(|scope| scope.spans.shrink_to_fit());
-        self.resource_spans
+        resource_spans
     }
-}
-
-/// The columns of a batch, found once, so that rows can be read one by one.
-struct SpanReader<'a> {
-    /// The columns other than attributes, of which there may be thousands. Each span searches these
-    /// by name.
-    batch: RecordBatch,
-    attributes: Attributes<'a>,
-    events: Option<(&'a ListArray, RecordBatch, Attributes<'a>)>,
-    links: Option<(&'a ListArray, RecordBatch)>,
-    name: Texts,
-}
-
-impl<'a> SpanReader<'a> {
-    fn new(batch: &'a RecordBatch, schema: &'a SpanSchema) -> Result<Self> {
-        let items = |name| -> Result<Option<(&'a ListArray, RecordBatch)>> {
-            list_opt(batch, name)?.map(|list| Ok((list, list_items(list)?))).transpose()
-        };
-        let events = items("events")?.map(|(list, items)| {
-            let attributes = Attributes::new(&items, &schema.event_attributes, "attributes_rest")?;
-            Ok::<_, Error>((list, items, attributes))
-        });
-        let fields = batch.schema_ref().fields();
-        let others: Vec<usize> =
-            (0..fields.len()).filter(|&at| !fields[at].name().starts_with("span.")).collect();
-        Ok(Self {
-            batch: batch.project(&others)?,
-            attributes: Attributes::new(batch, &schema.attributes, "span_attributes_rest")?,
-            events: events.transpose()?,
-            links: items("links")?,
-            name: texts(batch, "name")?,
-        })
-    }
-
-    fn span(&self, row: usize) -> Result<Span> {
-        let batch = &self.batch;
-        let int = |name| ints(batch, name).map(|values| values.value(row));
-        let rare = |at: usize| match batch.column_by_name(RARE[at].2) {
-            Some(_) => ints(batch, RARE[at].2)
-                .map(|values| if values.is_valid(row) { values.value(row) } else { 0 }),
-            None => Ok(0),
-        };
-        let trace_id = crate::TraceId::from_halves(int("trace_id_high")?, int("trace_id_low")?);
-        let start = int("trace_start_unix_nano")?.wrapping_add(int("start_offset_nanos")?);
-        let oddities = rare(4)?;
-        let text = |name| -> Result<String> {
-            match batch.column_by_name(name) {
-                Some(_) => Ok(texts(batch, name)?.get(row).unwrap_or_default().to_owned()),
-                None => Ok(String::new()),
-            }
-        };
-        let (code, message) =
-            (small_ints(batch, "status_code")?.value(row), text("status_message")?);
-        let has_status = code != 0 || !message.is_empty() || oddities & ODD_STATUS_IS_EMPTY != 0;
-        let start_unix_nano = start as u64;
-        Ok(Span {
-            trace_id: trace_id.0.to_vec(),
-            span_id: int("span_id")?.to_be_bytes().to_vec(),
-            trace_state: text("trace_state")?,
-            parent_span_id: self.parent(row, oddities)?,
-            flags: rare(0)? as u32,
-            name: self.name.get(row).unwrap_or_default().to_owned(),
-            kind: small_ints(batch, "kind")?.value(row),
-            start_time_unix_nano: start_unix_nano,
-            end_time_unix_nano: start_unix_nano.wrapping_add(int("duration_nanos")? as u64),
-            attributes: self.attributes.row(row)?,
-            dropped_attributes_count: rare(1)? as u32,
-            events: self.events(row, start_unix_nano)?,
-            dropped_events_count: rare(2)? as u32,
-            links: self.links(row)?,
-            dropped_links_count: rare(3)? as u32,
-            status: has_status.then_some(Status { message, code }),
-        })
-    }
-
-    fn parent(&self, row: usize, oddities: i64) -> Result<Vec<u8>> {
-        let distance = small_ints(&self.batch, "parent_distance")?.value(row);
-        if distance > 0 {
-            let parent = row
-                .checked_sub(distance as usize)
-                .ok_or_else(|| Error::data("a parent reference points outside its trace"))?;
-            return Ok(ints(&self.batch, "span_id")?.value(parent).to_be_bytes().to_vec());
-        }
-        let absent = ints(&self.batch, "parent_span_id")?;
-        Ok(if absent.is_valid(row) {
-            absent.value(row).to_be_bytes().to_vec()
-        } else if oddities & ODD_PARENT_IS_ZERO != 0 {
-            vec![0; 8]
-        } else {
-            Vec::new()
-        })
-    }
-
-    fn events(&self, row: usize, start_unix_nano: u64) -> Result<Vec<span::Event>> {
-        let Some((list, items, attributes)) = &self.events else { return Ok(Vec::new()) };
-        let range = entries(list, row);
-        if range.is_empty() {
-            return Ok(Vec::new());
-        }
-        let (offsets, names) = (ints(items, "time_offset_nanos")?, texts(items, "name")?);
-        let dropped = items
-            .column_by_name("dropped_attributes_count")
-            .is_some()
-            .then(|| ints(items, "dropped_attributes_count"))
-            .transpose()?;
-        range
-            .map(|at| {
-                Ok(span::Event {
-                    time_unix_nano: start_unix_nano.wrapping_add(offsets.value(at) as u64),
-                    name: names.get(at).unwrap_or_default().to_owned(),
-                    attributes: attributes.row(at)?,
-                    dropped_attributes_count: dropped
-                        .filter(|counts| counts.is_valid(at))
-                        .map_or(0, |counts| counts.value(at) as u32),
-                })
-            })
-            .collect()
-    }
-
-    fn links(&self, row: usize) -> Result<Vec<span::Link>> {
-        let Some((list, items)) = &self.links else { return Ok(Vec::new()) };
-        let (high, low, ids) =
-            (ints(items, "trace_id_high")?, ints(items, "trace_id_low")?, ints(items, "span_id")?);
-        let other = binary_opt(items, "other")?
-            .ok_or_else(|| Error::data("column links.other is missing"))?;
-        entries(list, row)
-            .map(|at| {
-                let other = other.value(at);
-                let mut link = span::Link::decode(other)
-                    .map_err(|e| Error::data("reading a link").with_source(e))?;
-                let (has_trace_id, has_span_id) = link_ids_in(other);
-                if !has_trace_id {
-                    link.trace_id =
-                        crate::TraceId::from_halves(high.value(at), low.value(at)).0.to_vec();
-                }
-                if !has_span_id {
-                    link.span_id = ids.value(at).to_be_bytes().to_vec();
-                }
-                Ok(link)
-            })
-            .collect()
-    }
-}
-
-/// Returns whether the stored fields of a link include its trace id and its span id. They do if an
-/// id has an unusual length.
-fn link_ids_in(other: &[u8]) -> (bool, bool) {
-    let (mut trace, mut span) = (false, false);
-    let mut fields = Fields::new(other);
-    while let Ok(Some((number, _))) = fields.next_field() {
-        trace |= number == 1;
-        span |= number == 2;
-    }
-    (trace, span)
 }
 
 /// Returns the entries of a list that belong to `row`.
 pub fn entries(list: &ListArray, row: usize) -> std::ops::Range<usize> {
     let offsets = list.value_offsets();
     offsets[row] as usize..offsets[row + 1] as usize
-}
-
-/// The attribute columns of a batch, and its attributes without a column.
-struct Attributes<'a> {
-    columns: Vec<(&'a AttributeField, Typed)>,
-    rest: Option<arrow::array::BinaryArray>,
-}
-
-impl<'a> Attributes<'a> {
-    fn new(batch: &RecordBatch, fields: &'a [AttributeField], rest: &str) -> Result<Self> {
-        let mut columns = Vec::with_capacity(fields.len());
-        let finder = ColumnFinder::new(batch);
-        for field in fields {
-            if let Some(array) = finder.find(&field.name)
-                && array.null_count() < array.len()
-            {
-                columns.push((field, Typed::of(array)?));
-            }
-        }
-        Ok(Self { columns, rest: binary_opt(batch, rest)?.cloned() })
-    }
-
-    fn row(&self, row: usize) -> Result<Vec<KeyValue>> {
-        let mut out = Vec::new();
-        for (field, column) in &self.columns {
-            if let Some(value) = value_at(column, row) {
-                out.push(KeyValue {
-                    key: field.column.key.to_string(),
-                    value: Some(AnyValue { value: Some(value) }),
-                    ..Default::default()
-                });
-            }
-        }
-        if let Some(rest) = &self.rest
-            && rest.is_valid(row)
-        {
-            let mut fields = Fields::new(rest.value(row));
-            while let Some((_, field)) = fields
-                .next_field()
-                .map_err(|e| Error::data("reading rare attributes").with_source(e))?
-            {
-                let bytes = field
-                    .bytes()
-                    .map_err(|e| Error::data("reading rare attributes").with_source(e))?;
-                out.push(decode_key_value(bytes)?);
-            }
-        }
-        Ok(out)
-    }
 }
 
 /// Decodes a stored `KeyValue`. Invalid UTF-8 is shown with replacement characters.

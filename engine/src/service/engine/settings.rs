@@ -75,11 +75,11 @@ impl EngineSettings {
         FEW_BYTES_MAX.min(self.block_cache_bytes / 2)
     }
 
-    /// Returns the largest trace that is returned whole.
+    /// Returns the largest trace that is returned whole. A merge holds its large values twice.
     pub(super) fn returned_trace_max(&self) -> TraceSize {
         TraceSize {
             spans: (self.query_memory_bytes / WHOLE_SPAN_BYTES).max(WHOLE_SPANS_MIN) as u64,
-            large_bytes: (self.query_memory_bytes as u64 / 4).max(WHOLE_BYTES_MIN),
+            large_bytes: (self.query_memory_bytes as u64 / 5 * 2).max(WHOLE_BYTES_MIN),
         }
     }
 

@@ -271,12 +271,7 @@ impl Ask {
                             TraceRequest::whole(TraceId(u128::from(id).to_be_bytes())),
                         )
                         .await?;
-                    let spans: usize = found
-                        .resource_spans
-                        .iter()
-                        .flat_map(|resource| &resource.scope_spans)
-                        .map(|scope| scope.spans.len())
-                        .sum();
+                    let spans = found.spans.span_count();
                     assert_eq!(spans as u64, SPANS, "{self:?}");
                     assert!(found.memory.bytes() > 0, "an answer keeps its memory");
                 }

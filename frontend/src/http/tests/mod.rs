@@ -210,7 +210,7 @@ impl QueryService for FakeQueries {
                 spans[0].name.push('2');
             }
         }
-        Ok(TraceResult { resource_spans, filtered, stats, ..TraceResult::default() })
+        Ok(TraceResult { spans: resource_spans.into(), filtered, stats, ..TraceResult::default() })
     }
 
     async fn search(

@@ -65,9 +65,14 @@ impl Trace {
         // The trace in the answer is encoded like OTLP's `TracesData`, so that type can decode it.
         let TracesData { resource_spans } = TracesData::decode(answer)
             .map_err(|error| Error::data("reading the server's response").with_source(error))?;
+        Ok(Self::of(resource_spans, sql).await)
+    }
+
+    /// Works like [`read`](Self::read) for a trace that is decoded already.
+    pub(crate) async fn of(resource_spans: Vec<ResourceSpans>, sql: &impl Statements) -> Self {
         let spans = spans_of(&resource_spans);
         let (links, models) = tokio::join!(Links::read(&spans, sql), ModelCalls::read(&spans, sql));
-        Ok(Self { resource_spans, context: Context { links, models } })
+        Self { resource_spans, context: Context { links, models } }
     }
 
     /// Draws the spans as a tree, parents first, siblings by start.
