@@ -1,10 +1,12 @@
-//! What enters the store: the ingestion rules of a tenant.
+//! What enters the store, and what it costs there.
 //!
 //! | module | job |
 //! |---|---|
 //! | [`rules`] | drops spans and attributes, hashes values and redacts patterns in encoded requests |
+//! | [`stored`] | estimates who fills the store, and what rules would change in it |
 
 pub mod rules;
 mod scope;
+pub mod stored;
 
 use self::scope::Scope;

@@ -1,4 +1,5 @@
-//! `AnalysisExec` returns the incidents of a window, or the differences between traces, as rows.
+//! `AnalysisExec` returns an analysis as rows: the incidents of a window, the differences between traces,
+//! usage, or the effect of ingestion rules.
 //!
 //! The analysis reads the statement's own sources, within its memory and time. It runs when the rows
 //! are read, so planning costs nothing.
@@ -27,9 +28,20 @@ use datafusion::{
 use futures::{TryFutureExt, stream};
 use skein_base::{error::Result, memory::Reservation, time::Window};
 use skein_changes::{Changes, Difference, Differences, Incident, KeyValue, Operation};
+use skein_intake::{
+    rules::Rules,
+    stored::{
+        Reading,
+        trial::{Trial, trial},
+        usage::{Grouping, Usage, usage},
+    },
+};
 use skein_source::{set::SourceSet, stats::ScanMetrics};
 
-use super::columns::UTC;
+use super::{
+    columns::UTC,
+    intake_rows::{trial_rows, usage_rows},
+};
 use skein_plan::{
     analysis::{Analysis, DifferencesRequest, time_of_old_faults},
     memory::pool_of,
@@ -42,6 +54,18 @@ use skein_plan::{
 pub(crate) enum Question {
     Changes(Window),
     Differences(DifferencesRequest),
+    /// `spans` is the size of the sample.
+    Usage {
+        grouping: Grouping,
+        window: Window,
+        spans: u64,
+    },
+    /// Up to `spans` spans are all read.
+    Trial {
+        rules: Rules,
+        window: Window,
+        spans: u64,
+    },
 }
 
 /// The answer of an analysis as a table.
@@ -59,6 +83,7 @@ impl AnalysisTable {
         match &self.question {
             Question::Changes(window) => vec![time_of_old_faults(*window)],
             Question::Differences(request) => vec![request.window],
+            Question::Usage { window, .. } | Question::Trial { window, .. } => vec![*window],
         }
     }
 
@@ -67,11 +92,24 @@ impl AnalysisTable {
         context: Arc<TaskContext>,
         metrics: Arc<ScanMetrics>,
     ) -> Result<RecordBatch> {
-        let analysis = Analysis::new(self.sources, context, self.partitions, metrics);
+        let reading = |window: Window| Reading {
+            sources: self.sources.clone(),
+            window,
+            memory: Reservation::new("a sample of stored spans", &pool_of(&context)),
+            metrics: metrics.clone(),
+        };
+        let analysis =
+            Analysis::new(self.sources.clone(), context.clone(), self.partitions, metrics.clone());
         Ok(match &self.question {
             Question::Changes(window) => incident_rows(&analysis.changes(*window, None).await?),
             Question::Differences(request) => {
                 difference_rows(&analysis.differences(request).await?)
+            }
+            Question::Usage { grouping, window, spans } => {
+                usage_rows(&usage(reading(*window), grouping.clone(), *spans).await?)
+            }
+            Question::Trial { rules, window, spans } => {
+                trial_rows(rules, &trial(reading(*window), rules.clone(), *spans).await?)
             }
         })
     }
@@ -83,6 +121,8 @@ impl TableProvider for AnalysisTable {
         match self.question {
             Question::Changes(_) => incident_rows(&Changes::default()).schema(),
             Question::Differences(_) => difference_rows(&Differences::default()).schema(),
+            Question::Usage { .. } => usage_rows(&Usage::default()).schema(),
+            Question::Trial { .. } => trial_rows(&Rules::default(), &Trial::default()).schema(),
         }
     }
 
@@ -121,6 +161,8 @@ impl DisplayAs for AnalysisExec {
         let (what, window) = match &self.table.question {
             Question::Changes(window) => ("changes".to_owned(), window),
             Question::Differences(it) => (format!("differences of [{}]", it.query), &it.window),
+            Question::Usage { grouping, window, .. } => (format!("usage by {grouping}"), window),
+            Question::Trial { window, .. } => ("trial of ingestion rules".to_owned(), window),
         };
         let (Window { start_seconds, end_seconds }, sources) = (window, &self.table.sources);
         write!(
@@ -213,19 +255,21 @@ fn difference_rows(differences: &Differences) -> RecordBatch {
 }
 
 /// Makes a batch of columns: their names, their values, and whether they may have nulls.
-fn batch_of<const COLUMNS: usize>(columns: [(&str, ArrayRef, bool); COLUMNS]) -> RecordBatch {
+pub(super) fn batch_of<const COLUMNS: usize>(
+    columns: [(&str, ArrayRef, bool); COLUMNS],
+) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns).expect("all columns have the same rows")
 }
 
-fn texts<T>(rows: &[T], text: impl Fn(&T) -> Option<&str>) -> ArrayRef {
+pub(super) fn texts<T>(rows: &[T], text: impl Fn(&T) -> Option<&str>) -> ArrayRef {
     Arc::new(rows.iter().map(text).collect::<StringViewArray>())
 }
 
-fn numbers<T>(rows: &[T], number: impl Fn(&T) -> f64) -> ArrayRef {
+pub(super) fn numbers<T>(rows: &[T], number: impl Fn(&T) -> f64) -> ArrayRef {
     Arc::new(Float64Array::from_iter_values(rows.iter().map(number)))
 }
 
-fn counts<T>(rows: &[T], count: impl Fn(&T) -> u64) -> ArrayRef {
+pub(super) fn counts<T>(rows: &[T], count: impl Fn(&T) -> u64) -> ArrayRef {
     Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| count(row) as i64)))
 }
 

@@ -33,7 +33,7 @@
 //! | `llm_calls`, `llm_duplicates`, `llm_usage`, `llm_prices` | calls of language models, and their costs |
 //! | `table`, `scan` | the tables that DataFusion sees, and the leaf that reads them, with its conditions and its best rows |
 //! | `metrics_scan` | the samples of a TraceQL metrics query as rows |
-//! | `analysis_scan` | incidents and differences as rows |
+//! | `analysis_scan`, `intake_rows` | incidents, differences, usage and trials of ingestion rules as rows |
 //! | `pushdown`, `time_bounds` | SQL filters as time windows, trace ids and TraceQL filters |
 //! | `spelling` | finding ids, kinds and statuses that a statement writes in another way |
 //! | `functions` | table functions, `attr()`, and the functions of sketches |
@@ -89,6 +89,7 @@ pub mod functions;
 pub mod grouping;
 pub mod groups;
 pub mod guards;
+mod intake_rows;
 mod limits;
 mod link_forecast;
 mod link_targets;

@@ -312,6 +312,11 @@ impl IndexSegments {
         Self { reads_replicas: true, ..self }
     }
 
+    /// Returns the store of the segments and their blocks.
+    pub fn store(&self) -> &dyn ObjectStore {
+        &*self.store
+    }
+
     /// Returns the counters and the size of the cache.
     pub fn usage(&self) -> CacheUsage {
         self.cache.usage()

@@ -102,6 +102,12 @@ impl SourceSet {
         Ok(Arc::new(self.merging_only(split, &merged)))
     }
 
+    /// Returns a set that reads each copy of a span where it is stored. `self` must not be a query shard.
+    /// Errors: those of opening the sources.
+    pub async fn without_merges(&self) -> Result<Self> {
+        Ok(self.merging_only(self.split_traces().await?, &[]))
+    }
+
     /// Returns the split traces with at least their span keys. Unless the set is open, they are `fetched`.
     pub(super) async fn split_keys<'a>(
         &'a self,

@@ -13,11 +13,11 @@ use skein_base::{
 };
 use skein_source::set::SourceSet;
 
-use super::arguments;
+use super::{arguments, intake};
 use crate::analysis_scan::{AnalysisTable, Question};
 use skein_plan::analysis::{DEFAULT_WINDOW_SECONDS, DifferencesRequest, until_now};
 
-/// One of the two functions, over the sources of one statement.
+/// One of these functions or of those in [`intake`], over the sources of one statement.
 #[derive(Debug)]
 pub(crate) struct AnalysisFunction {
     question: fn(&TableFunctionArgs<'_, '_>) -> Result<Question>,
@@ -34,6 +34,16 @@ impl AnalysisFunction {
     /// Creates `differences()`.
     pub(crate) fn differences(sources: Arc<SourceSet>, partitions: usize) -> Self {
         Self { question: differences, sources, partitions }
+    }
+
+    /// Creates `usage()`.
+    pub(crate) fn usage(sources: Arc<SourceSet>) -> Self {
+        Self { question: intake::usage, sources, partitions: 1 }
+    }
+
+    /// Creates `try_rules()`.
+    pub(crate) fn try_rules(sources: Arc<SourceSet>) -> Self {
+        Self { question: intake::try_rules, sources, partitions: 1 }
     }
 }
 

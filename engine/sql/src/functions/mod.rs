@@ -3,6 +3,7 @@
 mod analysis;
 mod arguments;
 mod attr;
+mod intake;
 mod percentile_sketch;
 mod service_graph;
 mod sketch_percentile;
@@ -27,7 +28,7 @@ pub(super) use self::{
 use super::{columns::SqlColumn, session::SessionParts, table::exact_spans_max};
 
 /// The names of the table functions.
-pub(crate) const TABLE_FUNCTIONS: [&str; 9] = [
+pub(crate) const TABLE_FUNCTIONS: [&str; 11] = [
     "traceql",
     "traceql_metrics",
     "trace",
@@ -37,6 +38,8 @@ pub(crate) const TABLE_FUNCTIONS: [&str; 9] = [
     "dependency_graph",
     "changes",
     "differences",
+    "usage",
+    "try_rules",
 ];
 
 /// Returns `percentile_sketch()`.
@@ -73,6 +76,8 @@ pub(crate) fn register(
     add("traceql_metrics", Arc::new(metrics));
     add("changes", Arc::new(analysis::AnalysisFunction::changes(sources(), partitions)));
     add("differences", Arc::new(analysis::AnalysisFunction::differences(sources(), partitions)));
+    add("usage", Arc::new(analysis::AnalysisFunction::usage(sources())));
+    add("try_rules", Arc::new(analysis::AnalysisFunction::try_rules(sources())));
     add("trace", Arc::new(trace::TraceFunction::new(sources(), spans.clone())));
     add("critical_path", Arc::new(traces::TracesFunction::critical_path(sources(), spans.clone())));
     add("span_tree", Arc::new(traces::TracesFunction::span_tree(sources())));

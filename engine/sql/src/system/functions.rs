@@ -15,7 +15,7 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 14] = [
+const FUNCTIONS: [Described; 16] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -125,6 +125,22 @@ const FUNCTIONS: [Described; 14] = [
         description: "The first line of an error message, with {*} for each id or number other than a \
              status code. Use it to group errors.",
         example: "SELECT without_ids(status_message), count(*) FROM spans WHERE status = 'error' GROUP BY 1",
+    },
+    Described {
+        name: "try_rules",
+        kind: "table",
+        arguments: "rules [, start, end [, spans]]",
+        description: "What a YAML list of ingestion rules would match and save in the stored spans: a row \
+             for each rule, and one for all together.",
+        example: "SELECT rule, matched_spans, saved_bytes FROM try_rules('[{ name: mail, action: redact, detector: email }]')",
+    },
+    Described {
+        name: "usage",
+        kind: "table",
+        arguments: "grouping [, start, end [, spans]]",
+        description: "Received and stored bytes by service, name, attribute, or an attribute such as \
+             resource.team. The parts are estimates. Defaults to all times.",
+        example: "SELECT value, spans, received_bytes, stored_bytes FROM usage('service')",
     },
 ];
 

@@ -1,0 +1,174 @@
+//! Chooses the traces that stand for a time range, and reads them as OTLP requests.
+//!
+//! Reading a few rows of a row group costs nearly as much as reading all of them. So the sample has two
+//! stages: row groups at even distances, each with a chance that follows its spans and bytes, and then
+//! traces of these by a hash of their ids.
+
+use std::ops::Range;
+
+use prost::Message;
+use skein_base::{error::Result, memory::Reservation};
+use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
+use skein_source::{SourceRef, read::read_reserved};
+use skein_spans::otlp::assemble::TraceAssembler;
+use twox_hash::XxHash64;
+
+use super::{
+    footprint::Footprint,
+    population::{Population, Trace, Unit, rows_of},
+};
+
+/// A sample has a row group for this many of its spans, but at least [`GROUPS_MIN`].
+const SPANS_PER_GROUP: f64 = 8192.0;
+const GROUPS_MIN: f64 = 8.0;
+/// Small row groups are cheap, so up to [`SMALL_GROUPS_MAX`] are read if they have this many rows together.
+const SMALL_GROUPS_ROWS: f64 = 400_000.0;
+const SMALL_GROUPS_MAX: f64 = 64.0;
+
+/// The most spans that exist as messages at a time.
+const ASSEMBLED_ROWS: usize = 4096;
+
+/// A chosen row group.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pick {
+    unit: Unit,
+    /// The number of spans that it stands for. None in a complete sample, where it stands for its own.
+    spans: Option<f64>,
+    /// The fraction of all stored bytes that it stands for.
+    share: f64,
+    /// Traces are read until they have this many spans.
+    quota: usize,
+}
+
+/// The row groups to read.
+#[derive(Debug)]
+pub(super) struct Sample {
+    pub(super) picks: Vec<Pick>,
+    /// True if all spans are read.
+    pub(super) is_complete: bool,
+}
+
+/// The spans that were read of one row group.
+pub(super) struct Slice {
+    pub(super) source: SourceRef,
+    /// Encoded `ExportTraceServiceRequest` messages.
+    pub(super) requests: Vec<Vec<u8>>,
+    pub(super) spans: usize,
+    /// The number of spans that each of its spans stands for.
+    pub(super) weight: f64,
+    /// The stored bytes that it stands for. Live spans have none.
+    pub(super) footprint: Footprint,
+    /// The memory of the requests.
+    pub(super) memory: Reservation,
+}
+
+impl Sample {
+    /// Chooses all spans if there are at most `complete_spans_max`, and otherwise about `spans`.
+    pub(super) fn of(population: &Population<'_>, complete_spans_max: u64, spans: u64) -> Self {
+        let all_spans = population.spans();
+        let is_complete = all_spans <= complete_spans_max as f64;
+        let mut units: Vec<Unit> = population.units.clone();
+        units.retain(|unit| unit.spans > 0.0);
+        let weighted = if is_complete { with_equal_weights(units) } else { chosen(units, spans) };
+        let chosen_spans: f64 = weighted.iter().map(|(unit, weight)| unit.spans * weight).sum();
+        let chosen_bytes: f64 = weighted.iter().map(|(unit, it)| unit.data_bytes * it).sum();
+        let pick = |(unit, weight): (Unit, f64)| {
+            let fraction = unit.spans * weight / chosen_spans;
+            Pick {
+                unit,
+                spans: (!is_complete).then_some(fraction * all_spans),
+                share: unit.data_bytes * weight / chosen_bytes.max(f64::MIN_POSITIVE),
+                quota: if is_complete {
+                    usize::MAX
+                } else {
+                    (fraction * spans as f64) as usize + 1
+                },
+            }
+        };
+        Self { picks: weighted.into_iter().map(pick).collect(), is_complete }
+    }
+}
+
+fn with_equal_weights(units: Vec<Unit>) -> Vec<(Unit, f64)> {
+    units.into_iter().map(|unit| (unit, 1.0)).collect()
+}
+
+/// Returns the row groups for a sample of `spans`, each with the inverse of its chance.
+fn chosen(units: Vec<Unit>, spans: u64) -> Vec<(Unit, f64)> {
+    let all_spans: f64 = units.iter().map(|unit| unit.spans).sum();
+    let all_bytes: f64 = units.iter().map(|unit| unit.data_bytes).sum();
+    let cheap = (SMALL_GROUPS_ROWS * units.len() as f64 / all_spans).min(SMALL_GROUPS_MAX);
+    let count = (spans as f64 / SPANS_PER_GROUP).max(GROUPS_MIN).max(cheap).floor();
+    if units.len() as f64 <= count {
+        return with_equal_weights(units);
+    }
+    let size = |unit: &Unit| unit.spans / all_spans + unit.data_bytes / all_bytes.max(1.0);
+    let step = units.iter().map(size).sum::<f64>() / count;
+    let mut position = step / 2.0;
+    let mut picked = Vec::new();
+    for unit in &units {
+        let before = (position / step).floor();
+        position += size(unit);
+        if (position / step).floor() > before {
+            picked.push((*unit, (step / size(unit)).max(1.0)));
+        }
+    }
+    picked
+}
+
+impl Pick {
+    /// Reads its traces. `all` are the bytes of the population. Errors: those of the source, `Exhausted`.
+    pub(super) async fn read(&self, population: &Population<'_>, all: &Footprint) -> Result<Slice> {
+        let group = self.unit.group;
+        let opened = population.open(self.unit.place).await?;
+        let traces = within_quota(population.traces(&opened, group).await?, self.quota);
+        let spans = rows_of(traces.iter());
+        let source = opened.source;
+        let memory = population.reading.memory.another();
+        let mut requests = Vec::new();
+        if spans > 0 {
+            let schema = source.schema();
+            let columns = schema.columns();
+            let events = schema.event_columns();
+            let rows = joined(&traces);
+            let scratch = memory.another();
+            let metrics = &population.reading.metrics;
+            let reading =
+                read_reserved(&scratch, &source, group, &columns, &events, Some(&rows), metrics);
+            let batch = reading.await?;
+            for start in (0..spans).step_by(ASSEMBLED_ROWS) {
+                let messages = memory.another();
+                let mut assembler = TraceAssembler::within(&messages);
+                let rows = start..spans.min(start + ASSEMBLED_ROWS);
+                assembler.add(&batch, rows, schema, source.resources(), source.scopes())?;
+                let request = ExportTraceServiceRequest { resource_spans: assembler.finish() };
+                memory.grow(request.encoded_len())?;
+                requests.push(request.encode_to_vec());
+            }
+        }
+        let weight = self.spans.map_or(1.0, |all| all / spans.max(1) as f64);
+        Ok(Slice { source, requests, spans, weight, footprint: all.scaled(self.share), memory })
+    }
+}
+
+/// Returns the visible traces with the lowest hashes, in the order of their rows.
+fn within_quota(mut traces: Vec<Trace>, quota: usize) -> Vec<Trace> {
+    traces.retain(|trace| !trace.is_hidden);
+    if rows_of(traces.iter()) <= quota {
+        return traces;
+    }
+    traces.sort_by_cached_key(|trace| XxHash64::oneshot(0, &trace.id.0));
+    let mut rows = 0;
+    traces.retain(|trace| {
+        let is_taken = rows < quota;
+        rows += trace.rows.len();
+        is_taken
+    });
+    traces.sort_by_key(|trace| trace.rows.start);
+    traces
+}
+
+fn joined(traces: &[Trace]) -> Vec<Range<usize>> {
+    let runs = traces.chunk_by(|one, next| one.rows.end == next.rows.start);
+    runs.map(|run| run[0].rows.start..run[run.len() - 1].rows.end).collect()
+}

@@ -1,0 +1,159 @@
+//! Divides the stored bytes of a slice among its values, spans and traces.
+//!
+//! A block tells the size of each column. The entries of a column share it by their
+//! [weights](super::profile::Weights), and share the structures of the catalog in the same way. What belongs
+//! to no value, such as ids and times, is divided evenly among the spans or the traces.
+
+use hashbrown::HashMap;
+use skein_blocks::open_block::OpenBlock;
+use skein_spans::schema::{Column, NestedScope};
+
+use super::{
+    profile::{Field, Kind, Profile},
+    sample::Slice,
+};
+use crate::Scope;
+
+/// The usual sizes of ids and times, for Tempo blocks, which do not tell them.
+const SPAN_BYTES: f64 = 16.0;
+const TRACE_BYTES: f64 = 24.0;
+
+/// The columns that have one value per trace.
+const TRACE_COLUMNS: [Column; 6] = [
+    Column::TraceIdHigh,
+    Column::TraceIdLow,
+    Column::TraceStart,
+    Column::TraceDuration,
+    Column::RootService,
+    Column::RootName,
+];
+
+/// The stored bytes of the parts of a profile. Together they are the footprint of the slice.
+#[derive(Debug)]
+pub(super) struct Shares {
+    /// In the order of the entries.
+    pub(super) of_entries: Vec<f64>,
+    pub(super) per_span: f64,
+    pub(super) per_trace: f64,
+}
+
+/// The columns whose size some fields share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Columns<'a> {
+    /// Those of one span attribute.
+    Own(&'a str),
+    /// Those of all other span attributes.
+    Rest,
+    Name,
+    StatusMessage,
+    Events,
+    Links,
+    Spans,
+    Traces,
+    /// Resources and scopes are in the block's index, not in a column.
+    Shared,
+}
+
+impl<'a> Columns<'a> {
+    fn of(field: &'a Field, slice: &Slice) -> Self {
+        match field.kind {
+            Kind::Attribute(Scope::Span) => {
+                let has_own = slice.source.schema().attribute_columns(&field.key).next().is_some();
+                if has_own { Self::Own(&field.key) } else { Self::Rest }
+            }
+            Kind::Attribute(Scope::Event) | Kind::EventName => Self::Events,
+            Kind::Attribute(Scope::Link) | Kind::LinkIds => Self::Links,
+            Kind::Attribute(Scope::Resource | Scope::Instrumentation) => Self::Shared,
+            Kind::Name => Self::Name,
+            Kind::StatusMessage => Self::StatusMessage,
+        }
+    }
+
+    fn bytes_in(self, block: &OpenBlock) -> f64 {
+        let schema = block.schema();
+        let columns: Vec<Column> = match self {
+            Self::Own(key) => {
+                schema.attribute_columns(key).map(|(at, _)| Column::Attribute(at)).collect()
+            }
+            Self::Rest => {
+                let lists = (0..schema.lists.len() as u32).map(Column::List);
+                lists.chain([Column::Rest, Column::RestByKey]).collect()
+            }
+            Self::Name => vec![Column::Name],
+            Self::StatusMessage => vec![Column::StatusMessage],
+            Self::Events => vec![Column::Events, Column::NestedByKey(NestedScope::Event)],
+            Self::Links => vec![Column::Links, Column::NestedByKey(NestedScope::Link)],
+            Self::Spans => schema.columns().into_iter().filter(|it| is_of_span(*it)).collect(),
+            Self::Traces => TRACE_COLUMNS.to_vec(),
+            Self::Shared => Vec::new(),
+        };
+        let events = schema.event_columns();
+        columns.into_iter().map(|column| block.column_size(column, &events).bytes as f64).sum()
+    }
+}
+
+fn is_of_span(column: Column) -> bool {
+    use Column::{Attribute, Events, Links, Name, Rest, StatusMessage};
+    !matches!(column, Attribute(_) | Rest | Events | Links | Name | StatusMessage)
+        && !TRACE_COLUMNS.contains(&column)
+}
+
+impl Shares {
+    /// `profile` must be the measured profile of `slice`, which must have spans.
+    pub(super) fn of(profile: &Profile, slice: &Slice) -> Self {
+        let spans = profile.spans.len() as f64;
+        let traces = profile.traces.len() as f64;
+        let weights: Vec<_> = profile.entries.iter().map(|entry| profile.weights(entry)).collect();
+        let mut of_fields = vec![0.0_f64; profile.fields.len()];
+        for (entry, own) in profile.entries.iter().zip(&weights) {
+            of_fields[profile.field_of(entry)] += own.data;
+        }
+        let columns: Vec<Columns<'_>> =
+            profile.fields.iter().map(|field| Columns::of(field, slice)).collect();
+        let mut estimates: HashMap<Columns<'_>, f64> = HashMap::new();
+        estimates.insert(Columns::Spans, spans * SPAN_BYTES);
+        estimates.insert(Columns::Traces, traces * TRACE_BYTES);
+        for (&own, bytes) in columns.iter().zip(of_fields) {
+            *estimates.entry(own).or_default() += bytes;
+        }
+        let stored = stored_bytes(&estimates, slice);
+        let factors: Vec<f64> = columns.iter().map(|own| stored[own] / estimates[own]).collect();
+
+        let footprint = &slice.footprint;
+        let postings: f64 = weights.iter().map(|own| own.postings).sum();
+        let names: f64 = weights.iter().map(|own| own.names).sum();
+        let of_entries = profile.entries.iter().zip(&weights).map(|(entry, own)| {
+            own.data * factors[profile.field_of(entry)]
+                + footprint.value_postings * own.postings / postings.max(f64::MIN_POSITIVE)
+                + footprint.names * own.names / names.max(f64::MIN_POSITIVE)
+        });
+        let of_traces = stored[&Columns::Traces]
+            + footprint.trace_postings
+            + (footprint.block_indexes - stored[&Columns::Shared]);
+        Self {
+            of_entries: of_entries.collect(),
+            per_span: (stored[&Columns::Spans] + footprint.rollups) / spans,
+            per_trace: of_traces / traces,
+        }
+    }
+}
+
+/// Divides the data files of `slice` among the columns that have `estimates`, and adds the size of the
+/// resources and scopes.
+fn stored_bytes<'a>(
+    estimates: &HashMap<Columns<'a>, f64>,
+    slice: &Slice,
+) -> HashMap<Columns<'a>, f64> {
+    let native = slice.source.block().filter(|block| block.meta().tempo.is_none());
+    let in_columns = estimates.iter().filter(|(columns, _)| **columns != Columns::Shared);
+    let mut sizes: HashMap<Columns<'a>, f64> = in_columns
+        .map(|(&columns, &estimate)| (columns, native.map_or(estimate, |it| columns.bytes_in(it))))
+        .collect();
+    let all: f64 = sizes.values().sum();
+    sizes.values_mut().for_each(|bytes| *bytes *= slice.footprint.data / all.max(1.0));
+    // Each block stores a resource once, however many spans have it.
+    let blocks = slice.footprint.data / slice.source.data_bytes().max(1) as f64;
+    let shared = blocks * estimates.get(&Columns::Shared).copied().unwrap_or(0.0);
+    sizes.insert(Columns::Shared, shared.min(slice.footprint.block_indexes));
+    sizes
+}
