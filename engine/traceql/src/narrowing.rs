@@ -10,6 +10,17 @@ use super::{
 };
 
 impl SpansetExpr {
+    /// Returns true if all spans of the result are from its last filter.
+    fn has_one_result(&self) -> bool {
+        match self {
+            Self::Filter(_) => true,
+            Self::Binary { op: SpansetOp::Structural { form, .. }, rhs, .. } => {
+                *form != Form::Union && rhs.has_one_result()
+            }
+            _ => false,
+        }
+    }
+
     /// Moves `condition` into the operands whose spans are the result.
     fn narrowed(self, condition: FieldExpr) -> Option<Self> {
         Some(match self {
@@ -33,12 +44,9 @@ impl Pipeline {
     /// this: no stage may follow `&&` between pipelines in parentheses.
     pub fn narrowed(mut self, condition: FieldExpr) -> Option<Self> {
         let last = match self.stages.pop() {
-            Some(Stage::Spansets(last))
-                if matches!(last, SpansetExpr::Filter(_)) || holds_pipeline(&last) =>
-            {
-                last.narrowed(condition)?
-            }
-            // An operator or an aggregate must still see all spans, so the condition comes after it.
+            Some(Stage::Spansets(last)) if holds_pipeline(&last) => last.narrowed(condition)?,
+            Some(Stage::Spansets(last)) if last.has_one_result() => last.narrowed(condition)?,
+            // `&&` and aggregates must still see all spans, so the condition comes after them.
             other => {
                 self.stages.extend(other);
                 SpansetExpr::Filter(condition)

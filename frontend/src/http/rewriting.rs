@@ -4,21 +4,26 @@
 use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
+use skein_base::error::Error;
 
 use super::{HttpError, format, params::Params};
 use crate::{Frontend, rewriting};
 
-pub(super) const PARAMETERS: &[&str] = &["q", "query", "where", "related", "then"];
+pub(super) const PARAMETERS: &[&str] = &["q", "query", "where", "related", "function", "above"];
 
 pub(super) async fn rewrite(
     State(frontend): State<Arc<Frontend>>,
     params: Params,
 ) -> Result<Response, HttpError> {
+    let above = params.get("above").map(str::parse::<f64>).transpose();
+    let above =
+        above.map_err(|error| Error::invalid("above must be a number").with_source(error))?;
     let request = rewriting::Request {
         query: params.query().unwrap_or("{ }"),
         terms: params.get("where"),
         related_terms: params.get("related"),
-        function: params.get("then"),
+        function: params.get("function"),
+        above,
     };
     let texts = [Some(request.query), request.terms, request.related_terms, request.function];
     for text in texts.into_iter().flatten() {

@@ -4,15 +4,17 @@
 //! |---|---|
 //! | `terms` | conditions with typed values, from JSON |
 //! | `outline` | what a chart must know about a metrics query |
+//! | `symptom` | the baseline of a search for failed or slow spans |
 
 mod outline;
+mod symptom;
 mod terms;
 
 use serde::Serialize;
 use skein_base::error::{Error, Result};
 use skein_traceql::{Query, parse};
 
-use self::outline::Outline;
+use self::{outline::Outline, symptom::Symptom};
 
 /// A query and the changes to its search.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct Request<'a> {
     pub(crate) related_terms: Option<&'a str>,
     /// The stages to append, such as `rate() by (name)`.
     pub(crate) function: Option<&'a str>,
+    /// A threshold for a metrics query.
+    pub(crate) above: Option<f64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -32,6 +36,7 @@ pub(crate) struct Rewritten {
     query: String,
     /// None unless the given query is a metrics query.
     metrics: Option<Outline>,
+    symptom: Option<Symptom>,
 }
 
 /// Errors: `Invalid` for a wrong query or term, and if the result is no valid query.
@@ -50,13 +55,13 @@ pub(crate) fn rewrite(request: &Request<'_>) -> Result<Rewritten> {
     if let Some(function) = request.function {
         query = format!("{query} | {function}");
     }
-    let metrics = Outline::of(&given);
+    let metrics = Outline::of(&given, request.above);
     // The hints of a metrics query do not apply to a search.
     if metrics.is_none() {
         query.push_str(&hints_of(&given));
     }
     parse(&query)?;
-    Ok(Rewritten { query, metrics })
+    Ok(Rewritten { query, metrics, symptom: Symptom::of(&search) })
 }
 
 fn hints_of(query: &Query) -> String {

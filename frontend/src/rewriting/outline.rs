@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use skein_traceql::{
-    ArithOp, FieldRef, Intrinsic, MetricsExpr, MetricsFunction, OverTime, Query, QueryBody,
-    SecondStage, Static,
+    ArithOp, CompareOp, FieldRef, Intrinsic, MetricsExpr, MetricsFunction, OverTime, Query,
+    QueryBody, SecondStage, Static,
 };
 
 #[derive(Debug, Serialize)]
@@ -18,22 +18,36 @@ pub(super) struct Outline {
     /// The values of the comparisons at its end. Durations are seconds.
     thresholds: Vec<f64>,
     without_thresholds: String,
+    /// The query with the threshold of the request instead.
+    with_threshold: Option<String>,
 }
 
 impl Outline {
     /// Returns None for a search.
-    pub(super) fn of(query: &Query) -> Option<Self> {
+    pub(super) fn of(query: &Query, above: Option<f64>) -> Option<Self> {
         let QueryBody::Metrics(metrics) = &query.body else { return None };
         let (bare, thresholds) = split_thresholds(metrics);
-        let bare = Query { body: QueryBody::Metrics(bare), hints: query.hints.clone() };
+        let text = |metrics: MetricsExpr| {
+            Query { body: QueryBody::Metrics(metrics), hints: query.hints.clone() }.to_string()
+        };
         Some(Self {
             by: grouping(metrics).iter().map(ToString::to_string).collect(),
             is_duration: power_of_seconds(metrics) == 1,
             is_additive: is_additive(metrics),
             thresholds,
-            without_thresholds: bare.to_string(),
+            with_threshold: above.map(|value| text(with_threshold(bare.clone(), value))),
+            without_thresholds: text(bare),
         })
     }
+}
+
+fn with_threshold(metrics: MetricsExpr, value: f64) -> MetricsExpr {
+    let (input, mut stages) = match metrics {
+        MetricsExpr::SecondStages { input, stages } => (input, stages),
+        other => (Box::new(other), Vec::new()),
+    };
+    stages.push(SecondStage::Filter { op: CompareOp::Gt, value: Static::Float(value) });
+    MetricsExpr::SecondStages { input, stages }
 }
 
 fn split_thresholds(metrics: &MetricsExpr) -> (MetricsExpr, Vec<f64>) {
