@@ -702,7 +702,6 @@ fn hostile(address: SocketAddr) -> Vec<(String, Verdict)> {
             "SELECT rpad('x', 2000000000, 'y') FROM spans",
             "SELECT replace(repeat('x', 60000), 'x', repeat('y', 60000))",
             "SELECT regexp_replace(repeat('x', 60000), 'x', repeat('y', 60000), 'g')",
-            "SELECT concat(a, a, a, a) FROM (SELECT repeat(name, 8000) AS a FROM spans)",
             "SELECT encode(repeat('x', 60000), 'hex')",
         ],
     );
@@ -731,6 +730,9 @@ fn hostile(address: SocketAddr) -> Vec<(String, Verdict)> {
             "SELECT (SELECT count(*) FROM spans b WHERE b.duration_nanos > a.duration_nanos) FROM spans a, spans c, spans d",
             "SELECT count(*) FROM spans a JOIN spans b ON a.duration_nanos > b.duration_nanos JOIN spans c ON b.duration_nanos <> c.duration_nanos JOIN spans d ON true",
             "SELECT a.name AS x, b.name AS y, c.name AS z FROM spans a FULL JOIN spans b ON a.name < b.name FULL JOIN spans c ON true",
+            "SELECT concat(a, a, a, a) FROM (SELECT repeat(name, 8000) AS a FROM spans)",
+            "SELECT repeat(name, 2000000000) FROM spans",
+            "SELECT length(a || a) FROM (SELECT repeat(name, 4000000) AS a FROM spans)",
             "SELECT rpad(a.name, 16000) FROM spans a, spans b",
             "SELECT rpad(a.name, 16000), rpad(a.name, 16001), rpad(a.name, 16002), rpad(a.name, 16003), rpad(a.name, 16004) FROM spans a, spans b",
             "WITH RECURSIVE n AS (SELECT 1 AS x UNION ALL SELECT x + 1 FROM n) SELECT * FROM n",

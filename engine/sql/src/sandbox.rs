@@ -12,7 +12,7 @@ use arrow::{
     datatypes::{DataType, Int64Type},
 };
 use datafusion::{
-    common::{DFSchema, Result, ScalarValue, plan_err},
+    common::{DFSchema, Result, ScalarValue, plan_err, resources_err},
     execution::{FunctionRegistry, SessionState, SessionStateBuilder},
     logical_expr::{
         ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
@@ -27,9 +27,14 @@ use skein_base::memory::{Pool, Reservation, array_bytes};
 
 use super::{dialect::series_bytes, sizes::check_type, widths::Repeats};
 
-/// The longest value that a function may make, in bytes. A batch of 8192 such values has at most
-/// half a gigabyte.
+/// The longest value that a function may make of constants, in bytes. Such a value can become a part of the
+/// plan, whose memory nobody reserves.
 pub(super) const VALUE_BYTES_MAX: usize = 64 << 10;
+/// Any other value may take the memory limit divided by this number. Most functions copy their arguments
+/// without reserving memory.
+const VALUE_PARTS: usize = 8;
+/// The most bytes in the results of one call. Their offsets have 32 bits.
+const CALL_BYTES_MAX: usize = i32::MAX as usize;
 /// A function runs on slices of a batch if its results could take more than the memory limit divided
 /// by this number.
 const SLICE_PARTS: usize = 16;
@@ -145,9 +150,6 @@ pub(super) fn sandbox_functions(
             }
         }
     }
-    if let Some(planners) = builder.expr_planners() {
-        planners.insert(0, Arc::new(ShortOperands));
-    }
     builder
 }
 
@@ -161,7 +163,31 @@ pub(super) fn reserve_in(state: &mut SessionState, memory: &FunctionMemory) -> R
         let own = Bounded { inner: inner.clone(), growth: *growth, memory: memory.clone() };
         state.register_udf(Arc::new(ScalarUDF::new_from_impl(own)))?;
     }
+    state.register_expr_planner(Arc::new(CheckedOperands(checked_operand(memory))))
+}
+
+/// Checks that a value of `bytes`, which `what` names, leaves enough of `pool` for the rest of the statement.
+/// Errors: `ResourcesExhausted`.
+fn check_value(what: &str, bytes: usize, pool: &Pool) -> Result<()> {
+    let bytes_max = VALUE_BYTES_MAX.max(pool.limit().unwrap_or(CALL_BYTES_MAX) / VALUE_PARTS);
+    if bytes > bytes_max {
+        return resources_err!(
+            "{what} has {bytes} bytes, but the statement's memory allows at most {bytes_max} per value: \
+             shorten it, for instance with left(), or raise query_frontend.max_memory_bytes"
+        );
+    }
     Ok(())
+}
+
+/// Reserves `bytes` more for the results of one call. Errors: `ResourcesExhausted`.
+fn reserve_results(memory: &Reservation, bytes: usize) -> Result<()> {
+    if bytes > CALL_BYTES_MAX {
+        return resources_err!(
+            "the results of a function could take {bytes} bytes, which is too much whatever \
+             query_frontend.max_memory_bytes is: shorten its arguments, for instance with left()"
+        );
+    }
+    Ok(memory.grow(bytes)?)
 }
 
 /// Returns true if the function `name` can make large values of small ones.
@@ -169,7 +195,7 @@ pub(super) fn may_grow(name: &str) -> bool {
     GROWING.iter().any(|(growing, _)| *growing == name)
 }
 
-/// A function that refuses arguments for which the result would be too large.
+/// A function that reserves the memory of its results, and refuses those that would be too large.
 #[derive(Debug)]
 struct Bounded {
     inner: Arc<ScalarUDF>,
@@ -193,7 +219,8 @@ impl Hash for Bounded {
 
 impl Bounded {
     /// Returns the most bytes that one value of the result can have. Errors: `Plan` if that is more
-    /// than [`VALUE_BYTES_MAX`], or if the function would need more than [`STEPS_MAX`] steps.
+    /// than [`VALUE_BYTES_MAX`] and not [left to the memory pool](Self::is_bounded_by_memory), or if the
+    /// function would need more than [`STEPS_MAX`] steps.
     fn check(&self, args: &ScalarFunctionArgs) -> Result<usize> {
         let longest = |at: usize| args.args.get(at).map_or(Ok(0), longest_value);
         let number = |at: usize| args.args.get(at).map_or(Ok(0), largest_number);
@@ -244,7 +271,7 @@ impl Bounded {
                 };
             }
         };
-        if bytes > VALUE_BYTES_MAX {
+        if bytes > VALUE_BYTES_MAX && !self.is_bounded_by_memory(args)? {
             plan_err!(
                 "{}() could return a value of {bytes} bytes, but at most {VALUE_BYTES_MAX} are allowed: shorten the arguments, for instance with left()",
                 self.inner.name()
@@ -252,6 +279,45 @@ impl Bounded {
         } else {
             Ok(bytes)
         }
+    }
+
+    /// Returns true if the statement runs, and the result follows from its data. A single value that is longer
+    /// than any computed constant comes from a subquery.
+    fn is_bounded_by_memory(&self, args: &ScalarFunctionArgs) -> Result<bool> {
+        if self.memory.get().is_none() || self.growth == Growth::Series {
+            return Ok(false);
+        }
+        for argument in &args.args {
+            if matches!(argument, ColumnarValue::Array(_))
+                || longest_value(argument)? > VALUE_BYTES_MAX
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Computes the results, each of at most `row_bytes`, in memory of `pool`.
+    fn invoke_reserved(
+        &self,
+        args: ScalarFunctionArgs,
+        row_bytes: usize,
+        pool: &Pool,
+    ) -> Result<ColumnarValue> {
+        let memory = Reservation::new("function results", pool);
+        let rows = (pool.limit().unwrap_or(usize::MAX) / SLICE_PARTS / row_bytes.max(1)).max(1);
+        if rows < args.number_rows
+            && args.args.iter().any(|it| matches!(it, ColumnarValue::Array(_)))
+            && let Some(array) = self.by_slices(&args, rows, row_bytes, &memory)?
+        {
+            return Ok(ColumnarValue::Array(memory.attach_to_array(array)?));
+        }
+        memory.settle(0)?;
+        reserve_results(&memory, row_bytes.saturating_mul(args.number_rows))?;
+        Ok(match self.inner.invoke_with_args(args)? {
+            ColumnarValue::Array(array) => ColumnarValue::Array(memory.attach_to_array(array)?),
+            scalar => scalar,
+        })
     }
 
     /// Computes the results for `rows` rows at a time, so that only these reserve the `row_bytes` that
@@ -271,12 +337,13 @@ impl Bounded {
                 ColumnarValue::Scalar(_) => value.clone(),
             };
             let args = all.args.iter().map(slice).collect();
-            let (held, most) = (memory.bytes(), row_bytes * number_rows);
-            memory.grow(most)?;
+            let (held, most) = (memory.bytes(), row_bytes.saturating_mul(number_rows));
+            reserve_results(memory, most)?;
             let part = ScalarFunctionArgs { args, number_rows, ..all.clone() };
             let part = self.inner.invoke_with_args(part)?.into_array(number_rows)?;
             let bytes = array_bytes(&part).min(most);
-            if start == 0 && bytes > most / 2 {
+            // With long values, a slice has too few rows to tell anything about the others.
+            if start == 0 && row_bytes <= VALUE_BYTES_MAX && bytes > most / 2 {
                 return Ok(None);
             }
             memory.settle(held + bytes)?;
@@ -323,19 +390,16 @@ impl ScalarUDFImpl for Bounded {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let bytes = self.check(&args)?;
         let Some(pool) = self.memory.get() else { return self.inner.invoke_with_args(args) };
-        let memory = Reservation::new("function results", pool);
-        let rows = (pool.limit().unwrap_or(usize::MAX) / SLICE_PARTS / bytes.max(1)).max(1);
-        if rows < args.number_rows
-            && args.args.iter().any(|it| matches!(it, ColumnarValue::Array(_)))
-            && let Some(array) = self.by_slices(&args, rows, bytes, &memory)?
-        {
-            return Ok(ColumnarValue::Array(memory.attach_to_array(array)?));
+        // A number in the statement must not take memory and time for a result that will be refused.
+        if matches!(self.growth, Growth::Repeated | Growth::Padded) {
+            check_value(&format!("a result of {}()", self.name()), bytes, pool)?;
         }
-        memory.settle(bytes.saturating_mul(args.number_rows))?;
-        Ok(match self.inner.invoke_with_args(args)? {
-            ColumnarValue::Array(array) => ColumnarValue::Array(memory.attach_to_array(array)?),
-            scalar => scalar,
-        })
+        let result = self.invoke_reserved(args, bytes, pool)?;
+        // Other estimates are often far too high, as if every character were replaced.
+        if bytes > VALUE_BYTES_MAX && self.growth != Growth::Captured {
+            check_value(&format!("a result of {}()", self.name()), longest_value(&result)?, pool)?;
+        }
+        Ok(result)
     }
 
     fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
@@ -484,11 +548,11 @@ fn largest_number(value: &ColumnarValue) -> Result<usize> {
     Ok(largest.map_or(0, |number| usize::try_from(number).unwrap_or(0)))
 }
 
-/// Limits each operand of `||` to half of [`VALUE_BYTES_MAX`].
+/// Passes the operands of `||` through a [check](checked_operand).
 #[derive(Debug)]
-struct ShortOperands;
+struct CheckedOperands(ScalarUDF);
 
-impl ExprPlanner for ShortOperands {
+impl ExprPlanner for CheckedOperands {
     fn plan_binary_op(
         &self,
         expr: RawBinaryExpr,
@@ -506,7 +570,7 @@ impl ExprPlanner for ShortOperands {
             let side = match side {
                 // Constants are at most as long as the statement.
                 Expr::Literal(..) => side,
-                side => short_operand().call(vec![side]),
+                side => self.0.call(vec![side]),
             };
             // DataFusion does not convert these if the other operand is a dictionary.
             if kind.is_primitive() || kind == DataType::Boolean {
@@ -523,21 +587,31 @@ impl ExprPlanner for ShortOperands {
     }
 }
 
-/// Returns the function that checks the length of an operand of `||`. Plans call it for each
-/// operand that is not constant.
-pub(super) fn short_operand() -> ScalarUDF {
-    ScalarUDF::new_from_impl(Short::default())
+/// Returns the function that checks an operand of `||` against `memory`. Plans call it for each operand that is
+/// not constant.
+pub(super) fn checked_operand(memory: &FunctionMemory) -> ScalarUDF {
+    let signature = Signature::any(1, Volatility::Immutable);
+    ScalarUDF::new_from_impl(Short { signature, memory: memory.clone() })
 }
 
-/// A function that returns its argument, or fails if it is too long.
-#[derive(Debug, PartialEq, Eq, Hash)]
+/// A function that returns its argument, or fails if there is no memory to copy it.
+#[derive(Debug)]
 struct Short {
     signature: Signature,
+    memory: FunctionMemory,
 }
 
-impl Default for Short {
-    fn default() -> Self {
-        Self { signature: Signature::any(1, Volatility::Immutable) }
+impl PartialEq for Short {
+    fn eq(&self, other: &Self) -> bool {
+        self.signature == other.signature
+    }
+}
+
+impl Eq for Short {}
+
+impl Hash for Short {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.signature.hash(state);
     }
 }
 
@@ -562,16 +636,26 @@ impl ScalarUDFImpl for Short {
         let Some(value) = args.args.into_iter().next() else {
             return plan_err!("|| has no operand");
         };
-        match longest_value(&value)? {
-            bytes if bytes > VALUE_BYTES_MAX / 2 => {
-                plan_err!(
-                    "an operand of || has {bytes} bytes, but at most {} are allowed: shorten \
-                     it, for instance with left()",
-                    VALUE_BYTES_MAX / 2
-                )
-            }
-            _ => Ok(value),
+        let longest = longest_value(&value)?;
+        if longest <= VALUE_BYTES_MAX / 2 {
+            return Ok(value);
         }
+        // The optimiser leaves an expression that fails to the running statement.
+        let Some(pool) = self.memory.get() else {
+            return plan_err!(
+                "an operand of || has {longest} bytes, but at most {} are allowed: shorten it, for \
+                 instance with left()",
+                VALUE_BYTES_MAX / 2
+            );
+        };
+        check_value("an operand of ||", longest, pool)?;
+        let bytes = match &value {
+            ColumnarValue::Array(array) => Repeats::All.column_bytes(array),
+            ColumnarValue::Scalar(_) => longest.saturating_mul(args.number_rows),
+        };
+        // The operator cannot hold a reservation. This one shows that there is room for both its operands.
+        reserve_results(&Reservation::new("function results", pool), bytes.saturating_mul(2))?;
+        Ok(value)
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
     patterns,
     per_trace::PerTrace,
     percentiles, planning,
-    sandbox::{FunctionMemory, reserve_in, sandbox_functions, short_operand},
+    sandbox::{FunctionMemory, checked_operand, reserve_in, sandbox_functions},
     scan::KeepBestRows,
     session::{CATALOG, Distribution, SessionParts, schema_name},
     top_per_group::TopPerGroup,
@@ -122,7 +122,7 @@ fn with_own_functions(builder: SessionStateBuilder) -> SessionStateBuilder {
 pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> SessionStateBuilder {
     let memory = Arc::new(OnceLock::from(pool));
     let mut builder = sandbox_functions(with_own_functions(builder), &memory);
-    builder.scalar_functions().get_or_insert_default().push(Arc::new(short_operand()));
+    builder.scalar_functions().get_or_insert_default().push(Arc::new(checked_operand(&memory)));
     builder.window_functions().get_or_insert_default().push(Arc::new(edge_function()));
     builder
 }

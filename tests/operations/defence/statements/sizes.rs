@@ -41,10 +41,12 @@ fn check_sizes(client: &Client) {
             ("arrow_cast(NULL, 'FixedSizeBinary(2000000000)')", "a fixed-size type"),
             ("arrow_try_cast(NULL, 'FixedSizeList(2000000000, Int64)')", "a fixed-size type"),
             ("string_agg(DISTINCT name, repeat('-', 60000))", "the separator"),
-            ("repeat(name, #)", "at most 65536"),
+            ("repeat('a', #)", "at most 65536"),
         ] {
             refuses(client, &format!("SELECT {} FROM spans", column.replace('#', size)), 400, part);
         }
+        let repeated = format!("SELECT repeat(name, {size}) FROM spans");
+        refuses(client, &repeated, 429, "query_frontend.max_memory_bytes");
         check_traceql(client, size);
     }
     answers(client, "SELECT approx_percentile_cont(duration_nanos, 0.5, 1000) FROM spans", "1.0");
