@@ -5,11 +5,17 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use serde_json::{Value, json};
 use skein_base::clock::{Clock, SystemClock, format_rfc3339};
-use skein_testkit::shop::{Shop, TENANT};
+use skein_testkit::{
+    random::seed,
+    shop::{Shop, TENANT},
+};
 
 use crate::{
     clients::cli,
-    storage::formats::block_files,
+    storage::{
+        formats::block_files,
+        large_values::{assert_whole, conversations},
+    },
     support::{
         harness::{PATIENCE, Reply, Server, until, wait},
         otlp,
@@ -142,6 +148,17 @@ fn downsampling_waits_for_an_error_in_an_unindexed_block() {
     aged.start(false);
     aged.write_old(4, 1..=200, 1);
     aged.compact_to(40);
+}
+
+#[test]
+fn downsampling_keeps_the_large_values_of_kept_traces() {
+    let mut aged = Backdated::new();
+    let mut runs = conversations::runs(seed("downsampled large values"), aged.start_unix_nano, "x");
+    runs.iter().for_each(|run| aged.shop.send(&run.request(&run.spans)));
+    aged.write_old(5, 1..=1, 1);
+    runs.retain(|run| run.spans[0].status.as_ref().is_some_and(|status| status.code == 2));
+    aged.compact_to(runs.iter().map(|run| run.spans.len() as u64).sum());
+    assert_whole("downsampled", &aged.shop, &runs, usize::MAX);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! | `formats` | that other tools open the blocks |
 //! | `indexing` | indexing changes no answer, whatever fails; the cost of a query follows its answer and not the store |
 //! | `integrity` | a flipped bit changes no result and deletes nothing; `skein verify` and the scrubber find it |
+//! | `large_values` | values whose repeated text is kept once come back unchanged, are found by their phrases, and are erased |
 //! | `retention` | rules keep what the manual and the plan say, with true rates; single traces are kept; the commands that delete and mask, and their errors |
 //! | `stores` | the same over S3 and Azure servers that the tests start |
 //! | `tempo_blocks` | blocks that a Tempo wrote give the recorded answers, beside our own and after they were rewritten; corrupt ones are named; a Tempo can open exported blocks |
@@ -21,6 +22,7 @@ pub mod erasure;
 pub mod formats;
 pub mod indexing;
 pub mod integrity;
+pub mod large_values;
 pub mod retention;
 pub mod stores;
 pub mod tempo_blocks;

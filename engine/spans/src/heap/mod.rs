@@ -27,6 +27,8 @@ mod deduplicator;
 mod encoded;
 mod reference;
 mod search;
+#[cfg(test)]
+mod tests;
 
 use std::{borrow::Cow, ops::Range};
 

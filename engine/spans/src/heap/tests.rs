@@ -1,0 +1,102 @@
+#![allow(clippy::unwrap_used)]
+
+use prost::Message;
+use skein_base::substring::Substring;
+use skein_testkit::random::{Random, seed};
+
+use super::*;
+use crate::{
+    builder::{SpanBuilder, SpanFields},
+    gather::OrderedSpans,
+    read::Texts,
+    schema::{Column, ColumnPolicy},
+    value::key_value,
+};
+
+/// Returns texts that grow, lose their middle and change their start, as the history of an agent does.
+fn histories(random: &mut Random) -> Vec<String> {
+    let mut messages: Vec<String> = Vec::new();
+    let mut all = Vec::new();
+    for turn in 0..40 {
+        let words = (0..=random.below(200)).map(|_| format!("{:x} ", random.bits()));
+        messages.push(words.collect());
+        if turn % 13 == 12 {
+            messages.drain(1..5);
+        }
+        all.push(format!("{} {}]", turn / 7, messages.concat()));
+    }
+    all
+}
+
+/// Returns a trace for each text, in their order. A snapshot after some of them divides the heap into parts.
+fn spans_of(texts: &[String], random: &mut Random) -> OrderedSpans {
+    let mut builder = SpanBuilder::default();
+    let resource = builder.resource(None, b"");
+    let scope = builder.scope(None, b"");
+    for (text, number) in texts.iter().zip(1_u128..) {
+        builder.begin_span();
+        builder.attribute(&key_value("text", &text.as_str().into()).encode_to_vec()).unwrap();
+        let fields = SpanFields { trace_id: number.to_be_bytes(), ..SpanFields::default() };
+        builder.finish_span(resource, scope, &fields);
+        if random.one_in(3) {
+            builder.snapshot();
+        }
+    }
+    OrderedSpans::of(builder.snapshot(), ColumnPolicy::BLOCK)
+}
+
+#[test]
+fn references_keep_their_ranges() {
+    let ranges = [5..9, 9..70, 0..1, 1 << 40..(1 << 40) + 4096, 63..64];
+    let mut stored = Vec::new();
+    let mut writer = ReferenceWriter::new(&mut stored);
+    ranges.iter().for_each(|range| writer.push(range.clone()));
+    writer.finish();
+    assert!(stored.is_ascii());
+    let found: Vec<_> = Reference::of(&stored).unwrap().ranges().collect();
+    assert_eq!(found, [5..70, 0..1, ranges[3].clone(), 63..64]);
+}
+
+#[test]
+fn repeated_text_is_kept_once() {
+    let mut random = Random::new(seed("repeated_text_is_kept_once"));
+    let mut texts = histories(&mut random);
+    texts.extend(["\0ref", "\0ref\0\x05", "", "x\0ref"].map(str::to_owned));
+    texts.extend(["é".repeat(20_000), texts[7].clone()]);
+    let spans = spans_of(&texts, &mut random);
+    let column = spans.column(0..texts.len(), Column::Attribute(0), &[]).unwrap();
+    let column = Texts::of(&column).unwrap();
+    for (row, text) in texts.iter().enumerate() {
+        assert!(column.get(row) == Some(text.as_str()), "row {row}");
+    }
+    let sent: usize = texts.iter().map(String::len).sum();
+    assert!(spans.set.memory_bytes() < sent / 3, "{} of {sent}", spans.set.memory_bytes());
+}
+
+#[test]
+fn a_substring_is_found_across_each_seam() {
+    let mut random = Random::new(seed("a_substring_is_found_across_each_seam"));
+    let texts = histories(&mut random);
+    let spans = spans_of(&texts, &mut random);
+    let stored = spans.stored_batch(0..texts.len(), &[Column::Attribute(0)], &[]).unwrap();
+    let ranges = ranges_in(&stored);
+    let rows_with = |text: &str| {
+        spans.set.heap.rows_with(&Substring::new(text).unwrap(), &stored, &ranges).unwrap()
+    };
+    assert_eq!(rows_with("no such phrase").count_set_bits(), 0);
+
+    let references = Texts::of(stored.column(0)).unwrap();
+    let last = texts.len() - 1;
+    let reference = Reference::of(references.get(last).unwrap().as_bytes()).unwrap();
+    assert!(reference.ranges().count() > 5);
+    let mut seam = 0;
+    for range in reference.ranges() {
+        seam += (range.end - range.start) as usize;
+        let start = seam - 1 - random.index(20);
+        let phrase = &texts[last][start..texts[last].len().min(start + 22)];
+        let found = rows_with(phrase);
+        for (row, text) in texts.iter().enumerate() {
+            assert!(found.value(row) || !text.contains(phrase), "{phrase:?} in row {row}");
+        }
+    }
+}
