@@ -27,6 +27,7 @@ pub mod export;
 pub mod files;
 pub mod http;
 pub mod inspect;
+pub mod intake;
 pub mod key;
 pub mod load;
 mod logging;
@@ -46,6 +47,7 @@ pub mod sql;
 mod storage;
 pub mod store_errors;
 pub mod trace;
+pub mod usage;
 pub mod verify;
 
 use std::process::ExitCode;
@@ -72,6 +74,11 @@ pub enum Command {
     Trace(trace::Arguments),
     /// Validate rule files, or test when their alerts would have fired.
     Rules(rules::Arguments),
+    /// Show received and stored bytes by service, team, span name or attribute. Default time range: all
+    /// time.
+    Usage(usage::Arguments),
+    /// Try ingestion rules on stored spans, or hash a value as they do.
+    Intake(intake::Arguments),
     /// Preview retention rules, or confirm a shorter retention.
     Retention(retention::RetentionArgs),
     /// Restore expired blocks, or missing data from a backup. Dry run without --yes.
@@ -105,6 +112,8 @@ impl Command {
             Self::Query(arguments) => block_on(query::run(arguments)),
             Self::Sql(arguments) => block_on(sql::run(arguments)),
             Self::Trace(arguments) => block_on(trace::run(arguments)),
+            Self::Usage(arguments) => block_on(usage::run(arguments)),
+            Self::Intake(arguments) => block_on(intake::run(arguments)),
             Self::Retention(arguments) => block_on(retention::run(arguments)),
             Self::Restore(arguments) => block_on(restore::run(arguments)),
             Self::Delete(arguments) => block_on(deletions::delete(arguments)),

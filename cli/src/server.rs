@@ -49,6 +49,11 @@ impl ServerArguments {
         given.map(|(name, value)| format!(" --{name} {}", shell::word(&value))).collect()
     }
 
+    /// Returns the tenant that is asked, if one is named.
+    pub fn tenant(&self) -> Option<String> {
+        tenant(self.tenant.clone())
+    }
+
     /// Returns the query API. Errors: `Invalid` for what is no address, and for credentials and
     /// certificates that cannot be used.
     pub fn api(self) -> Result<Api> {
@@ -153,6 +158,46 @@ impl Hour {
     }
 }
 
+/// A window in Unix seconds whose ends may be open. Its end is not included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Seconds {
+    start: Option<u64>,
+    end: Option<u64>,
+}
+
+impl Seconds {
+    /// Rounds the result of [`WindowArguments::times`] outwards.
+    pub fn of((start, end): (Option<u64>, Option<u64>)) -> Self {
+        const SECOND_NANOS: u64 = 1_000_000_000;
+        Self {
+            start: start.map(|it| it / SECOND_NANOS),
+            end: end.map(|it| it.div_ceil(SECOND_NANOS)),
+        }
+    }
+
+    /// Divides the window into at most `count` parts, at even distances between the seconds `first` and `last`.
+    pub fn cut(self, first: u64, last: u64, count: u64) -> Vec<Self> {
+        let length = last.saturating_sub(first);
+        let mut parts = Vec::new();
+        let mut start = self.start;
+        for cut in (1..count).map(|at| first + (length * at).div_ceil(count)) {
+            if cut > first && Some(cut) > start && self.end.is_none_or(|end| cut < end) {
+                parts.push(Self { start, end: Some(cut) });
+                start = Some(cut);
+            }
+        }
+        parts.push(Self { start, end: self.end });
+        parts
+    }
+
+    /// Returns the two arguments of a table function.
+    pub fn for_sql(self) -> String {
+        let time =
+            |second: Option<u64>| second.map_or_else(|| "NULL".to_owned(), |it| it.to_string());
+        format!("{}, {}", time(self.start), time(self.end))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -182,6 +227,18 @@ mod tests {
             let error = window(text.as_str().unwrap(), None, now).unwrap_err();
             assert!(error.message().contains("is not a valid time"), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn parts_cover_their_window_and_a_single_second_is_not_cut() {
+        let cut = |window: Seconds, first, last| -> Vec<String> {
+            window.cut(first, last, 3).into_iter().map(Seconds::for_sql).collect()
+        };
+        let open = Seconds::of((None, None));
+        assert_eq!(cut(open, 100, 130), ["NULL, 110", "110, 120", "120, NULL"]);
+        assert_eq!(cut(open, 100, 101), ["NULL, 101", "101, NULL"]);
+        assert_eq!(cut(Seconds { start: None, end: Some(101) }, 100, 101), ["NULL, 101"]);
+        assert_eq!(cut(open, 100, 100), ["NULL, NULL"]);
     }
 
     #[test]

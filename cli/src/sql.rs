@@ -111,6 +111,19 @@ pub(crate) async fn rows(api: &Api, statement: &str, format: Format) -> Result<b
     api.post_json("/api/sql", &body, format.content_type()).await?.whole().await
 }
 
+/// Works like [`rows`], and converts each row. Errors: those of the server, `Data`.
+pub(crate) async fn records<T: serde::de::DeserializeOwned>(
+    api: &Api,
+    statement: &str,
+) -> Result<Vec<T>> {
+    serde_json::from_slice(&rows(api, statement, Format::Json).await?).map_err(unreadable)
+}
+
+/// Returns the error for a response that is not the expected JSON.
+pub(crate) fn unreadable(error: serde_json::Error) -> Error {
+    Error::data("failed to read the server's response").with_source(error)
+}
+
 /// The exit code that shells show for a program that was ended by Ctrl-C.
 const INTERRUPTED: u8 = 130;
 

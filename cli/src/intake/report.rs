@@ -1,0 +1,74 @@
+//! Shows the result of a trial for people.
+
+use skein_intake::rules::Example;
+
+use super::trial::Row;
+use crate::table::{self, Align};
+
+pub(super) fn text(rows: &[Row]) -> String {
+    let Some((together, rules)) = rows.split_last() else { return String::new() };
+    if together.spans == 0 {
+        return "No spans in this time range.\n".to_owned();
+    }
+    let shown = if rules.len() > 1 { rows } else { rules };
+    let mut heading = vec![("rule", Align::Left), ("action", Align::Whole)];
+    heading.extend(["spans", "values", "saves", "share"].map(|name| (name, Align::Right)));
+    let lines: Vec<Vec<String>> = shown.iter().map(line).collect();
+    let mut text = table::render(&heading, &lines, table::width());
+    for row in rules.iter().filter(|row| !row.examples.is_empty()) {
+        text += &format!("\n{}\n", name(row));
+        row.examples.iter().for_each(|one| text += &example(one));
+    }
+    text += "\n";
+    for row in shown.iter().filter(|row| row.orphaned_spans > 0) {
+        text += &format!(
+            "Warning: {} would leave {} without a parent. Extend the filter to the children, or their traces will have gaps.\n",
+            name(row),
+            table::count(row.orphaned_spans, "span")
+        );
+    }
+    text + &conclusion(together, rules.iter().any(Row::has_matches))
+}
+
+fn name(row: &Row) -> String {
+    table::clean(row.rule.as_deref().unwrap_or("all rules together"))
+}
+
+fn line(row: &Row) -> Vec<String> {
+    let saved = row.saved_bytes.unwrap_or(0);
+    let sign = if saved < 0 { "-" } else { "" };
+    let share = saved.unsigned_abs() as f64 / row.stored_bytes.unwrap_or(0).max(1) as f64;
+    vec![
+        name(row),
+        row.action.clone().unwrap_or_default(),
+        row.matched_spans.map(table::grouped).unwrap_or_default(),
+        table::grouped(row.matched_values),
+        format!("{sign}{}", table::bytes(saved.unsigned_abs())),
+        format!("{sign}{}", table::percent(share)),
+    ]
+}
+
+fn example(Example { trace_id, field, before, after }: &Example) -> String {
+    let place = if trace_id.is_empty() { String::new() } else { format!(" in trace {trace_id}") };
+    let mut text = format!("  {}{place}\n    - {}\n", table::clean(field), table::clean(before));
+    if let Some(after) = after {
+        text += &format!("    + {}\n", table::clean(after));
+    }
+    text
+}
+
+fn conclusion(together: &Row, has_matches: bool) -> String {
+    let spans = table::count(together.spans, "span");
+    let read = table::grouped(together.read_spans);
+    let stored = table::bytes(together.stored_bytes.unwrap_or(0));
+    match (together.sampled, has_matches) {
+        (true, true) => format!(
+            "Estimated from {read} of {spans}, which take {stored}. --all counts every match.\n"
+        ),
+        (true, false) => {
+            format!("No match in a sample of {read} of {spans}. --all reads every span.\n")
+        }
+        (false, true) => format!("Read all {spans}, which take {stored}. Savings are estimates.\n"),
+        (false, false) => format!("No stored span matches. Read all {spans}.\n"),
+    }
+}
