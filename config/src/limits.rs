@@ -10,7 +10,7 @@ use skein_base::{
 use skein_compact::{TenantCompaction, keep::KeepRule};
 use skein_engine::sql::SqlLimits;
 use skein_frontend::settings::QueryLimits;
-use skein_generator::settings::GeneratorOverrides;
+use skein_generator::{settings::GeneratorOverrides, usage::CostAttribution};
 use skein_ingest::limits::{IngestionLimits, REQUEST_BYTES_DEFAULT};
 use skein_intake::rules::Rules;
 
@@ -58,6 +58,8 @@ pub struct LimitsSection {
     pub read: ReadSection,
     pub global: GlobalSection,
     pub compaction: TenantCompactionSection,
+    #[serde(with = "shared")]
+    pub cost_attribution: Arc<CostAttribution>,
     /// The limits of the metrics generator. They are in an `Arc`, because the limits of a tenant
     /// are copied for each request and these are large.
     #[serde(with = "shared")]

@@ -506,7 +506,11 @@ overrides:
             }
         }
         let mut in_settings = BTreeSet::new();
-        leaves(&serde_yaml_ng::to_value(Settings::default()).unwrap(), "", &mut in_settings);
+        let settings = serde_yaml_ng::to_value(Settings::default()).unwrap();
+        leaves(&settings, "", &mut in_settings);
+        // The default of this key is an empty map, which has no leaves.
+        assert!(settings["overrides"]["defaults"]["cost_attribution"]["dimensions"].is_mapping());
+        in_settings.insert("overrides.defaults.cost_attribution.dimensions".to_owned());
         // This field is set from the key of the same name at the top level.
         assert!(in_settings.remove("query_frontend.stream_over_http_enabled"));
         assert_eq!(in_schema, in_settings);

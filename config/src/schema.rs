@@ -71,7 +71,6 @@ const NO_REQUEST_LOG: &str = "requests are not logged; /metrics counts them by r
 const SOURCE_ADDRESSES: &str = "only rejected requests are logged, with the client's address; behind a gateway, set access.trusted_gateways";
 const NO_KAFKA: &str = "spans do not go through Kafka; they are stored directly";
 const LOCAL_BLOCKS: &str = "not needed, as queries find live spans without it";
-const NO_ATTRIBUTION: &str = "usage is not tracked by attribute";
 const NO_TRACING: &str = "not needed, as Skein does not trace itself";
 const ALWAYS_ON: &str = "not needed, as it is always on";
 const ALL_SEARCHED: &str = "not needed, as all attributes can be searched";
@@ -296,7 +295,7 @@ pub const LIMITS: Node = Section(&[
         Unneeded(ALL_SEARCHED),
     ),
     ("forwarders", Missing(IN_COLLECTOR)),
-    ("cost_attribution", Missing(NO_ATTRIBUTION)),
+    ("cost_attribution", Section(&[("max_cardinality", Key(Integer)), ("dimensions", Key(Free))])),
     ("metrics_generator", GENERATOR_OVERRIDES),
 ]);
 
@@ -624,7 +623,17 @@ pub const ROOT: Node = Section(&[
                 ),
             ),
             ("forwarders", Missing(IN_COLLECTOR)),
-            ("usage", Section(&[("cost_attribution", MissingIf("enabled", NO_ATTRIBUTION))])),
+            (
+                "usage",
+                Section(&[(
+                    "cost_attribution",
+                    Section(&[
+                        ("enabled", Key(Bool)),
+                        ("max_cardinality", Key(Integer)),
+                        ("stale_duration", Key(Duration)),
+                    ]),
+                )]),
+            ),
             ("artificial_delay", Missing("no artificial delay is added to requests")),
             ("kafka_write_path_enabled", Missing(NO_KAFKA)),
             ("kafka_config", Unneeded(NO_KAFKA)),
@@ -783,10 +792,8 @@ pub const ROOT: Node = Section(&[
                 "max_search_bytes_per_trace search_tags_allow_list search_tags_deny_list",
                 Unneeded(ALL_SEARCHED),
             ),
-            // Tempo's older flat form has these two keys here. The others are in
-            // `LEGACY_OVERRIDES`.
+            // Tempo's older flat form has this key here. The others are moved to the defaults.
             ("forwarders", Missing(IN_COLLECTOR)),
-            ("cost_attribution", Missing(NO_ATTRIBUTION)),
         ]),
     ),
     ("usage_report", Unneeded("Skein sends no usage reports")),

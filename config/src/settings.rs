@@ -11,7 +11,7 @@ use skein_base::{
 use skein_compact::CompactionSettings;
 use skein_engine::sql::llm_prices::LlmSettings;
 use skein_frontend::settings::FrontendSettings;
-use skein_generator::settings::GeneratorSettings;
+use skein_generator::{settings::GeneratorSettings, usage::UsageSettings};
 use skein_ingest::{span_log::SpanLog, wal::SyncMode};
 use skein_net::{
     Timeouts,
@@ -348,6 +348,8 @@ pub struct DistributorSection {
     pub log_received_traces: bool,
     /// Logs each span that is refused.
     pub log_discarded_spans: SpanLog,
+    /// Counts received bytes for `/usage_metrics`.
+    pub usage: UsageSettings,
 }
 
 impl Default for DistributorSection {
@@ -358,6 +360,7 @@ impl Default for DistributorSection {
             log_received_spans: SpanLog::default(),
             log_received_traces: false,
             log_discarded_spans: SpanLog::default(),
+            usage: UsageSettings::default(),
         }
     }
 }

@@ -45,6 +45,8 @@ pub(super) fn validate(settings: &mut Settings, findings: &mut Findings) {
         settings,
         findings,
         [
+            distributor.usage.cost_attribution.max_cardinality,
+            distributor.usage.cost_attribution.stale_duration,
             ingester.max_block_duration,
             ingester.max_block_bytes,
             ingester.flush_check_period,

@@ -137,8 +137,8 @@ impl Walk<'_> {
             Node::Key(Kind::Free) => {
                 let key = path.last().map_or("", String::as_str);
                 *value = yaml::plain_below(key, value.clone());
-                // The name of a receiver or protocol alone turns it on.
-                if key != "receivers" {
+                // The name of a receiver, a protocol or a dimension alone turns it on.
+                if !matches!(key, "receivers" | "dimensions") {
                     yaml::remove_nulls(value);
                 }
             }
@@ -437,7 +437,13 @@ pub fn take_flat_limits(section: &mut Mapping) -> Vec<(String, String, Value)> {
 /// Moves the flat keys directly below `overrides` to their places in `overrides.defaults`.
 fn move_legacy_overrides(config: &mut Value, findings: &mut Findings) {
     let Some(Value::Mapping(overrides)) = config.get_mut("overrides") else { return };
-    for (name, place, value) in take_flat_limits(overrides) {
+    let mut flat = take_flat_limits(overrides);
+    // In the entry of a tenant, this key is the same in both forms.
+    let attribution = "cost_attribution";
+    flat.extend(
+        overrides.remove(attribution).map(|it| (attribution.into(), attribution.into(), it)),
+    );
+    for (name, place, value) in flat {
         findings.harmless(format!("overrides.{name}"), OLDER_FORM);
         let mut defaults = overrides.remove("defaults").unwrap_or(Value::Null);
         set(&mut defaults, &place, value);

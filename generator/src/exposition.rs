@@ -65,10 +65,7 @@ impl TextWriter {
         let own = series.labels.iter().map(|(name, value)| (&**name, &**value));
         let labels: Vec<String> = own
             .chain(le.map(|le| ("le", le)))
-            .map(|(name, value)| {
-                let value = value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
-                format!("{name}=\"{value}\"")
-            })
+            .map(|(name, value)| format!("{name}=\"{}\"", escaped(value)))
             .collect();
         self.line(format_args!("{name}{{{}}} {value}", labels.join(",")));
     }
@@ -77,6 +74,11 @@ impl TextWriter {
     pub fn finish(self) -> String {
         self.text
     }
+}
+
+/// Returns the value of a label as it stands between its quotes.
+pub(crate) fn escaped(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n")
 }
 
 #[cfg(test)]

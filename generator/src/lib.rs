@@ -19,6 +19,7 @@
 //! | [`tenant`] | the processors of one tenant with their texts and limits |
 //! | [`filters`], [`labels`] | which spans are counted; attributes as labels |
 //! | [`exposition`], [`http`] | the page `/metrics-generator/metrics` |
+//! | [`usage`] | received bytes by attribute, which distributors show at `/usage_metrics` |
 //! | [`metrics`], `warnings` | metrics and log lines of the generator about itself |
 //!
 //! This crate knows nothing about blocks, the query API, and how spans are received.
@@ -38,4 +39,5 @@ pub mod settings;
 pub mod sink;
 pub mod spans;
 pub mod tenant;
+pub mod usage;
 mod warnings;

@@ -34,7 +34,7 @@ pub(crate) async fn apply(rules: Rules, payload: Payload) -> Result<(Payload, Ch
     }
     body::decode(payload.bytes(), move || {
         // The record of a table may have dictionary values that no span uses, so it is never kept.
-        let payload = as_request(payload)?;
+        let payload = payload.into_request()?;
         let outcome = match &payload {
             Payload::Logs { encoded, .. } => rules.apply_to_log_records(encoded),
             _ => rules.apply(payload.record(), 0),
@@ -48,15 +48,6 @@ pub(crate) async fn apply(rules: Rules, payload: Payload) -> Result<(Payload, Ch
         Ok((payload, Changes { rules, counts }))
     })
     .await
-}
-
-/// Converts a table to an OTLP request, and returns other payloads as they are. Errors: `Internal`.
-pub(crate) fn as_request(payload: Payload) -> Result<Payload> {
-    if !matches!(payload, Payload::Table { .. }) {
-        return Ok(payload);
-    }
-    let request = payload.rewritten(&|_| true, &|_| true)?;
-    Ok(request.unwrap_or_else(|| Payload::Otlp(bytes::Bytes::new())))
 }
 
 fn malformed(error: DecodeError) -> Error {

@@ -71,6 +71,15 @@ impl Payload {
         Ok(later)
     }
 
+    /// Converts a table to an OTLP request, and returns other payloads as they are. Errors: `Internal`.
+    pub fn into_request(self) -> Result<Self> {
+        if !matches!(self, Self::Table { .. }) {
+            return Ok(self);
+        }
+        let request = ExportTraceServiceRequest { resource_spans: self.messages()? };
+        Ok(Self::Otlp(request.encode_to_vec().into()))
+    }
+
     /// Returns the spans as a query would. Unlike `prost`, this accepts all that the check does, such as
     /// invalid UTF-8.
     fn messages(&self) -> Result<Vec<ResourceSpans>> {

@@ -53,6 +53,7 @@ const NEEDS: &[(&str, Need)] = &[
     ("/ui/**", Need::Key),
     ("/trace/*", Need::Key),
     ("/metrics", Need::Process(Permission::Read)),
+    ("/usage_metrics", Need::Process(Permission::Read)),
     ("/metrics-generator/metrics", READ),
     ("/flush", Need::Operate),
     ("/shutdown", Need::Operate),

@@ -1,4 +1,5 @@
 //! `/api/intake/…`: the ingestion rules of a tenant, and the hashes that they store for a value.
+//! `/usage_metrics`: the received bytes by attribute.
 
 use std::sync::Arc;
 
@@ -12,7 +13,13 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skein_base::error::{Error, Result};
+use skein_base::{
+    clock::SystemClock,
+    error::{Error, Result},
+    tenant::TenantId,
+};
+use skein_config::Settings;
+use skein_generator::usage::UsageTracker;
 use skein_ingest::limits::LimitsSource;
 use skein_intake::rules::{Rule, Rules};
 use skein_net::{status, tenant};
@@ -31,17 +38,33 @@ impl Api {
     }
 }
 
-/// Returns the routes, below the prefix of the API.
+/// Returns None unless cost attribution is enabled.
+pub(super) fn usage_tracker(
+    settings: &Settings,
+    overrides: &Arc<Overrides>,
+) -> Option<Arc<UsageTracker>> {
+    let settings = settings.distributor.usage.cost_attribution;
+    let overrides = overrides.clone();
+    let of_tenant = move |tenant: &TenantId| overrides.limits(tenant).cost_attribution;
+    let tracker = || UsageTracker::new(settings, Box::new(of_tenant), Arc::new(SystemClock));
+    settings.enabled.then(tracker).map(Arc::new)
+}
+
+/// Returns the routes.
 pub(super) fn pages(shared: &ProcessContext) -> Router {
     let prefix = &shared.settings.http_api_prefix;
     let api = Api {
         overrides: shared.overrides.clone(),
         multitenancy_enabled: shared.settings.multitenancy_enabled,
     };
-    Router::new()
+    let routes = Router::new()
         .route(&format!("{prefix}/api/intake/rules"), get(list))
         .route(&format!("{prefix}/api/intake/hash"), post(hash))
-        .with_state(Arc::new(api))
+        .with_state(Arc::new(api));
+    let Some(tracker) = shared.usage.clone() else { return routes };
+    let page =
+        move || std::future::ready(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], tracker.page()));
+    routes.route("/usage_metrics", get(page))
 }
 
 async fn list(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {

@@ -80,7 +80,7 @@ use skein_base::{
 };
 use skein_config::{Loaded, Settings, cluster::Mode};
 use skein_engine::memory::QueryMemory;
-use skein_generator::generator::Generator;
+use skein_generator::{generator::Generator, usage::UsageTracker};
 use skein_ingest::receivers::all::ReceiverServer;
 use skein_net::{Readiness, access::Access};
 use skein_query::writer::SpanWriter;
@@ -103,6 +103,8 @@ pub struct ProcessContext {
     pub clock: Arc<dyn Clock>,
     /// The limits of all tenants.
     pub overrides: Arc<Overrides>,
+    /// Counts received bytes by attribute. None unless cost attribution is enabled.
+    pub usage: Option<Arc<UsageTracker>>,
     /// Decides who may do what. None lets everybody do everything.
     pub access: Option<Arc<Access>>,
     /// Follows `/ready`.
@@ -225,6 +227,7 @@ async fn serve(
     let access = access::open(&settings, &registry)?;
     let shared = Arc::new(ProcessContext {
         query_memory: OnceLock::new(),
+        usage: intake::usage_tracker(&settings, &overrides),
         readiness: Readiness::default(),
         lookups: runtime::lookups()?,
         rules: settings.ruler.is_on().then(runtime::rules).transpose()?,

@@ -92,6 +92,7 @@ impl Overrides {
     pub fn limits(&self, tenant: &TenantId) -> LimitsSection {
         let mut limits = self.tenants.read().of(tenant).unwrap_or(&self.defaults).clone();
         limits.metrics_generator = self.users.over(tenant, limits.metrics_generator);
+        limits.cost_attribution = self.users.cost_attribution(tenant, limits.cost_attribution);
         limits.ingestion.rules = self.rules(tenant);
         limits
     }

@@ -35,7 +35,9 @@ use skein_config::{
     Settings,
     user_overrides::{UserLimits, UserOverridesSection},
 };
-use skein_generator::{generator::OverridesSource, settings::GeneratorOverrides};
+use skein_generator::{
+    generator::OverridesSource, settings::GeneratorOverrides, usage::CostAttribution,
+};
 use skein_net::{status, tenant};
 use skein_store::{
     Access, StoreMetrics,
@@ -95,6 +97,21 @@ impl UserOverrides {
         let merged = Arc::new(own.over(&base));
         self.merged.write().insert(tenant.clone(), (base, merged.clone()));
         merged
+    }
+
+    /// Returns `base` with the dimensions that `tenant` has set, if it has set some.
+    pub fn cost_attribution(
+        &self,
+        tenant: &TenantId,
+        base: Arc<CostAttribution>,
+    ) -> Arc<CostAttribution> {
+        let tenants = self.tenants.read();
+        let own =
+            tenants.get(tenant).and_then(|it| it.cost_attribution.as_ref()?.dimensions.as_ref());
+        let Some(own) = own else { return base };
+        let dimensions =
+            own.iter().map(|(key, label)| (key.clone(), Some(label.clone()))).collect();
+        Arc::new(CostAttribution { max_cardinality: base.max_cardinality, dimensions })
     }
 
     fn set(&self, tenant: &TenantId, limits: Option<UserLimits>) {

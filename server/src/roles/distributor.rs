@@ -52,6 +52,10 @@ pub(crate) async fn open(
         log_discarded: section.log_discarded_spans,
         ..defaults
     };
+    let sink = match &shared.usage {
+        Some(tracker) => tracker.before(sink),
+        None => sink,
+    };
     let distributor = Arc::new(Distributor::new(
         sink,
         shared.overrides.clone(),
