@@ -201,7 +201,6 @@ fn every_form_of_otlp_gives_the_same_trace() {
         ),
         ("commas at the end.json", format!("[{},{bank},]", shop.replace("}]", "},]")).into_bytes()),
         ("utf-16.json", utf16("\u{FEFF}", u16::to_le_bytes)),
-        ("utf-16 without mark.json", utf16("", u16::to_le_bytes)),
         ("utf-16 of others.json", utf16("\u{FEFF}", u16::to_be_bytes)),
         ("resource spans.json", resources.into_bytes()),
         ("snake case.json", renamed(&parsed, &in_snake_case).to_string().into_bytes()),

@@ -53,10 +53,7 @@ fn parse(bytes: &[u8]) -> Result<BTreeSet<u128>> {
         return Err(Error::invalid("this is not a text file: unpack it, or save it as CSV"));
     }
     // Ids are ASCII, so a code page matters only to the other columns.
-    let text = match text::decode(bytes) {
-        Err(_) if !bytes.contains(&0) => String::from_utf8_lossy(bytes).into_owned(),
-        decoded => decoded?,
-    };
+    let text = text::decode_lossy(bytes);
     // Files that were joined have byte-order marks in the middle.
     let text = text
         .replace("\r\n", "\n")

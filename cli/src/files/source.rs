@@ -10,18 +10,14 @@ use std::{
     },
 };
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
-use skein_base::{
-    error::{Error, Result},
-    text,
-};
+use skein_base::error::{Error, Result};
 
 /// The number of bytes at the front of a file that are used to find its format.
 const HEAD_BYTES: u64 = 4096;
 /// How many times a file may have been compressed, such as a `.zst` file that was sent as `.gz`.
 const COMPRESSIONS_MAX: usize = 4;
-/// Bytes of UTF-16 that are decoded at a time.
-const UTF16_CHUNK_BYTES: usize = 64 << 10;
 
 /// The bytes of a file. The first ones can be looked at before they are read.
 pub(super) struct Source {
@@ -43,25 +39,20 @@ pub(super) fn open(path: &Path, read: Arc<AtomicU64>) -> Result<Source> {
         .map_err(|error| Error::invalid("reading").with_source(error))
 }
 
-/// Removes compressions, and converts UTF-16 to UTF-8.
+/// Removes compressions, and converts UTF-16 with a byte-order mark to UTF-8. Other bytes stay as they are.
 pub(super) fn unpack(mut bytes: Box<dyn Read + Send>) -> io::Result<Source> {
     for _ in 0..COMPRESSIONS_MAX {
         let source = peek(bytes)?;
         bytes = match &source.head[..] {
             [0x1F, 0x8B, ..] => Box::new(MultiGzDecoder::new(source.bytes)),
             [0x28, 0xB5, 0x2F, 0xFD, ..] => Box::new(zstd::Decoder::new(source.bytes)?),
-            head => match utf16_mark(head) {
-                Some(mark) => Box::new(Utf16 {
-                    source: source.bytes,
-                    mark,
-                    held: Vec::new(),
-                    text: Cursor::default(),
-                }),
-                None => return Ok(source),
-            },
+            _ => {
+                bytes = source.bytes;
+                break;
+            }
         };
     }
-    peek(bytes)
+    peek(Box::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).build(bytes)))
 }
 
 fn peek(mut bytes: Box<dyn Read + Send>) -> io::Result<Source> {
@@ -81,68 +72,6 @@ impl Read for Counting {
         self.read.fetch_add(bytes as u64, Relaxed);
         Ok(bytes)
     }
-}
-
-/// Returns the byte-order mark of text in UTF-16, or None for other text. Some files have no mark.
-/// Then the byte order follows from the first letters, in which every other byte is zero.
-fn utf16_mark(head: &[u8]) -> Option<[u8; 2]> {
-    const LITTLE: [u8; 2] = [0xFF, 0xFE];
-    const BIG: [u8; 2] = [0xFE, 0xFF];
-    let zeros = |offset: usize| {
-        head.len() >= 8
-            && head[..8].iter().enumerate().all(|(at, byte)| (*byte == 0) == (at % 2 == offset))
-    };
-    match head {
-        [0xFF, 0xFE, ..] => Some(LITTLE),
-        [0xFE, 0xFF, ..] => Some(BIG),
-        _ if zeros(1) => Some(LITTLE),
-        _ if zeros(0) => Some(BIG),
-        _ => None,
-    }
-}
-
-/// Text in UTF-16, read as UTF-8.
-struct Utf16 {
-    source: Box<dyn Read + Send>,
-    mark: [u8; 2],
-    /// The bytes at the end of the last chunk that are only the first half of a character.
-    held: Vec<u8>,
-    text: Cursor<Vec<u8>>,
-}
-
-impl Read for Utf16 {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let read = self.text.read(into)?;
-            if read > 0 || into.is_empty() {
-                return Ok(read);
-            }
-            let mut chunk = self.mark.to_vec();
-            chunk.append(&mut self.held);
-            let is_last =
-                self.source.by_ref().take(UTF16_CHUNK_BYTES as u64).read_to_end(&mut chunk)?
-                    < UTF16_CHUNK_BYTES;
-            if chunk.len() == self.mark.len() {
-                return Ok(0);
-            }
-            if !is_last {
-                self.held = chunk.split_off(chunk.len() - half_a_character(&chunk, self.mark));
-            }
-            self.text = Cursor::new(text::decode(&chunk).map_err(io::Error::other)?.into_bytes());
-        }
-    }
-}
-
-/// Bytes at the end of `chunk` that are the first half of a character.
-fn half_a_character(chunk: &[u8], mark: [u8; 2]) -> usize {
-    let odd = chunk.len() % 2;
-    let high_byte = match chunk[..chunk.len() - odd] {
-        [.., high, _] if mark == [0xFE, 0xFF] => high,
-        [.., high] => high,
-        [] => 0,
-    };
-    // Characters beyond U+FFFF take two units. This is the first one, so wait for the second.
-    if (0xD8..0xDC).contains(&high_byte) { odd + 2 } else { odd }
 }
 
 #[cfg(test)]
@@ -181,23 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn utf16_is_converted_across_chunk_borders() {
-        // Each thread emoji takes two units of two bytes. In the text with a byte-order mark, seven
-        // units stand before the first emoji. So each chunk ends in the middle of an emoji.
-        let text = format!("{{\"a\":\"{}\"}}", "🧵".repeat(UTF16_CHUNK_BYTES));
-        let units: Vec<u16> = text.encode_utf16().collect();
-        let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
-        let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
-        assert!(
-            read(little.clone()) == text.as_bytes() && read(big.clone()) == text.as_bytes(),
-            "without a mark"
-        );
-        let marked = format!("\u{FEFF}{text}");
-        assert!(read([b"\xFF\xFE", &little[..]].concat()) == marked.as_bytes());
-        assert!(read([b"\xFE\xFF", &big[..]].concat()) == marked.as_bytes());
-        let mut torn = unpack(Box::new(Cursor::new(little[..little.len() - 1].to_vec()))).unwrap();
-        assert!(
-            torn.bytes.read_to_end(&mut Vec::new()).unwrap_err().to_string().contains("odd number")
-        );
+    fn utf16_is_converted_and_other_bytes_stay() {
+        let text = format!("{{\"a\":\"{}\"}}", "🧵".repeat(10_000));
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = format!("\u{FEFF}{text}").encode_utf16().flat_map(unit).collect();
+            assert!(read(gzip(&bytes)) == text.as_bytes());
+        }
+        let binary: Vec<u8> = (0..=255).collect();
+        assert_eq!(read(binary.clone()), binary);
     }
 }
