@@ -1,5 +1,8 @@
 //! A safe wrapper around the event parser of libyaml. Tempo and Prometheus use a port of the same
 //! parser, so all three accept the same files.
+//!
+//! `libyaml-safer` 0.3 would need no `unsafe`, but its scanner panics if a file ends inside a block scalar
+//! without a line break, and if a comma follows a tag.
 #![allow(unsafe_code)]
 
 use std::{ffi::CStr, mem::MaybeUninit, sync::Arc};

@@ -185,3 +185,9 @@ fn aliases_and_merge_keys_mean_what_was_generated() {
         assert_eq!(parse::<Value>(&text).unwrap(), expected, "{text}");
     }
 }
+
+#[test]
+fn a_scalar_may_end_the_file_and_a_tag_may_end_at_a_comma() {
+    assert_eq!(parse::<Value>("expr: |\n  { }").unwrap()["expr"], "{ }");
+    assert_eq!(parse::<Value>("[!!null, 1]").ok(), by_library("[null, 1]"));
+}
