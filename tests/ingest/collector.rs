@@ -36,7 +36,9 @@ fn a_merged_backlog_fits_the_default_limits_and_the_smallest_memory() {
         assert_eq!(count(server.client(), tenant), 8192);
     }
     assert!(server.peak_bytes() < 512 << 20, "{} MiB", server.peak_bytes() >> 20);
-    let next = backlog(8192);
+    // Less than the default burst, and more than is left of it.
+    let mut next = backlog(8192);
+    next.resource_spans = vec![next.resource_spans[0].clone(); 3];
     let limited =
         wait(server.client().send(Transport::Grpc, Compression::None, "a", &next)).unwrap_err();
     assert!(limited.reason.contains("RATE_LIMITED: ingestion rate limit"), "{limited:?}");

@@ -703,3 +703,47 @@ fn requests_larger_than_receivers_take_arrive_in_parts() {
     assert!(stdout(&output).starts_with("5,000 spans in 3 requests"), "{}", stdout(&output));
     assert_eq!(spans(&wait(loader.client().trace("large", TRACE)).unwrap()).len(), 5_000);
 }
+
+/// Returns an indented OTLP document with one span, whose attribute `ratio` is `double`.
+fn indented_document(double: &str) -> String {
+    let span = json!({
+        "traceId": hex(&TRACE), "spanId": "00000000000000a1", "name": "pay",
+        "startTimeUnixNano": 1_767_225_600_000_000_001_u64, "endTimeUnixNano": "1767225601000000000",
+        "attributes": [{ "key": "ratio", "value": { "doubleValue": 0.25 } }],
+    });
+    let request = json!({ "resourceSpans": [{ "scopeSpans": [{ "spans": [span] }] }] });
+    serde_json::to_string_pretty(&request).unwrap().replace("0.25", double)
+}
+
+#[test]
+fn text_around_an_indented_document_is_reported_and_its_spans_load() {
+    let loader = Loader::new();
+    let document = indented_document("0.25");
+    for (tenant, text) in [
+        ("comment", format!("// exported on Monday\n{document}\n")),
+        ("fence", format!("```json\r\n[\r\n{}\r\n]\r\n```\r\n", document.replace('\n', "\r\n"))),
+    ] {
+        let output = loader.load(tenant, &loader.write(tenant, text.as_bytes()));
+        assert!(stderr(&output).contains("line 1: expected a JSON object"), "{}", stderr(&output));
+        assert!(wait(loader.client().trace(tenant, TRACE)).is_some(), "{tenant}");
+    }
+}
+
+#[test]
+fn numbers_that_python_writes_without_quotes_load() {
+    let loader = Loader::new();
+    for (word, shown) in [("NaN", "NaN"), ("Infinity", "inf"), ("-Infinity", "-inf")] {
+        let trace = loader.trace(&format!("with{word}"), indented_document(word).as_bytes(), TRACE);
+        let span = &trace[0].scope_spans[0].spans[0];
+        let value = span.attributes[0].value.clone().unwrap().value;
+        assert_eq!(format!("{value:?}"), format!("Some(DoubleValue({shown}))"));
+        assert_eq!(span.start_time_unix_nano, 1_767_225_600_000_000_001);
+    }
+    let wrong = indented_document("nothing");
+    let line = wrong.lines().position(|line| line.contains("nothing")).unwrap() + 1;
+    let complaint = loader.complaint("wrong", wrong.as_bytes());
+    assert!(
+        complaint.contains(&format!("wrong, line {line}: malformed JSON at column")),
+        "{complaint}"
+    );
+}

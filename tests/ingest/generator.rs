@@ -5,6 +5,7 @@ mod cloud_tokens;
 pub mod prometheus;
 pub mod receiver;
 mod remote_write;
+mod virtual_nodes;
 mod weights;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -401,6 +402,21 @@ fn the_log_names_the_key_once_if_spans_are_missing() {
 mod system {
     use super::*;
 
+    /// The recorded Tempo observed 0 s for a virtual node. Its main branch and Skein observe the duration
+    /// of the other side.
+    fn copy_durations_to_virtual_nodes(metrics: &mut BTreeMap<String, Vec<Value>>) {
+        let name = |side: &str| format!("traces_service_graph_request_{side}_seconds");
+        for (side, other_side) in [("client", "server"), ("server", "client")] {
+            let others = metrics.get(&name(other_side)).cloned().unwrap_or_default();
+            for series in metrics.get_mut(&name(side)).into_iter().flatten() {
+                if series["labels"]["connection_type"] == "virtual_node" && series["sum"] == 0.0 {
+                    let other = others.iter().find(|other| other["labels"] == series["labels"]);
+                    *series = other.unwrap().clone();
+                }
+            }
+        }
+    }
+
     /// Every series that Grafana Tempo sent for the same spans comes with the same labels and value.
     #[test]
     fn prometheus_has_the_series_of_tempo() {
@@ -408,8 +424,9 @@ mod system {
         let server = start_for_all_datasets(&prometheus, json!({}));
         let file =
             std::fs::File::open(tests_dir().join("golden/generator/tempo.json.zst")).unwrap();
-        let expected: BTreeMap<String, BTreeMap<String, Vec<Value>>> =
+        let mut expected: BTreeMap<String, BTreeMap<String, Vec<Value>>> =
             serde_json::from_reader(zstd::Decoder::new(file).unwrap()).unwrap();
+        expected.values_mut().for_each(copy_durations_to_virtual_nodes);
         let mut findings = Findings::new();
         for (dataset, metrics) in expected.iter().filter(|it| otlp::datasets().contains(&&**it.0)) {
             load(server.client(), &prometheus, dataset);

@@ -3,9 +3,13 @@
 //! | module | proves |
 //! |---|---|
 //! | this one | which records are kept, and as what; refusals; limits; erasure |
+//! | `files` | `skein load` sends a collector's log records |
+//! | `severities` | a harmless exception hides no other; records without a time; the log names each drop |
 //! | `orders` | the result does not depend on the order of records, spans, resends, flushes and crashes |
 
+mod files;
 mod orders;
+mod severities;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -143,6 +147,9 @@ fn records_of_each_sdk_are_kept_by_their_severity() {
         ("opentelemetry", "rust", error(0), Some("exception")),
         ("opentelemetry", "java", error(1), Some("exception")),
         ("opentelemetry", "java", error(0), None),
+        // The newest Java SDK also sets the flag for a random trace id.
+        ("opentelemetry", "java", error(3), Some("exception")),
+        ("opentelemetry", "java", error(2), None),
         ("opentelemetry", "java", json!({ "severityNumber": 5, "attributes": exception }), None),
         ("opentelemetry", "rust", named("event src/main.rs:12", 5), None),
         ("opentelemetry", "rust", named("event src/main.rs:12", 13), Some("log")),

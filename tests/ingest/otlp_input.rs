@@ -443,6 +443,8 @@ fn a_request_of_nothing_but_zeros_keeps_nothing() {
                 .rejected_spans,
             1
         );
-        assert!(wait(server.client().trace(TENANT, trace)).is_none());
     }
+    assert!(wait(server.client().trace(TENANT, [6; 16])).is_none());
+    let zeros = format!("/api/v2/traces/{}", "0".repeat(32));
+    assert_eq!(wait(server.client().get(TENANT, &zeros, &[])).status, 400);
 }

@@ -87,9 +87,27 @@ fn proxy_variables_mean_what_they_mean_in_go() {
     let remote = format!("0.0.0.0:{}", bucket.address.port());
     start(&remote, &[variable, ("no_proxy", &remote)]).assert(true, &[]);
     start(&remote, &[("ALL_PROXY", &url)]).assert(true, &["ALL_PROXY is ignored"]);
-    let refused = start(&remote, &[variable]);
+    let refused = start(&remote, &[variable, ("http_proxy", "http://127.0.0.1:1")]);
+    refused.assert(false, &["http_proxy is ignored"]);
     refused.assert(false, &[&format!("proxy http://{proxy} in HTTP_PROXY"), "NO_PROXY", "blocked"]);
     assert!(!refused.output.contains("hunter2"), "{}", refused.output);
+}
+
+#[test]
+fn an_endpoint_that_includes_the_bucket_gets_advice() {
+    const ANSWER: &str = "<Error><Code>NoSuchKey</Code><Message>No such key.</Message></Error>";
+    let listener = wait(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let router = Router::new().fallback(|| async { (StatusCode::NOT_FOUND, ANSWER) });
+    spawn(async move { axum::serve(listener, router).await.unwrap() });
+    let s3 = json!({
+        "bucket": "traces", "endpoint": endpoint, "insecure": true, "region": "test",
+        "access_key": "a", "secret_key": "b",
+    });
+    let settings = json!({ "storage": { "trace": { "backend": "s3", "s3": s3, "local": null } } });
+    let dir = tempfile::tempdir().unwrap();
+    let attempt = Attempt::of(Command::new(binary()), dir.path(), settings);
+    attempt.assert(false, &["storage.trace.s3.endpoint", "forcepathstyle"]);
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Proves that every key and flag of Tempo is accepted, in every spelling that YAML and Go allow.
 
 mod functions;
+mod main_branch;
 mod mistakes;
+mod typing;
 
 use std::{
     io::{BufRead, BufReader, Read, Write},

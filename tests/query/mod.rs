@@ -11,6 +11,8 @@
 //! | `llm` | `llm_calls` has the tokens of recorded agents and of real instrumentation libraries, and their costs |
 //! | `matches` | the matches of a search do not depend on the spelling of ids, lists, times and text |
 //! | `mcp` | an MCP client lists and calls everything; filtered and compared traces |
+//! | `negation` | neither a comparison with a missing value nor its negation matches |
+//! | `newest_tempo` | what Tempo 3.1 has added to the query API |
 //! | `rules` | alerts reach an Alertmanager and a webhook, and series a Prometheus; they outlast kills and broken files; `skein rules test` agrees |
 //! | `sharing` | large queries fit into little memory, spill to disk, and give way to small ones |
 //! | `sql` | SQL over HTTP: forms, limits, tenants, and statements that try to do damage |
@@ -33,6 +35,8 @@ pub mod jaeger;
 pub mod llm;
 pub mod matches;
 pub mod mcp;
+pub mod negation;
+pub mod newest_tempo;
 pub mod partial_cache;
 pub mod rules;
 pub mod sharing;

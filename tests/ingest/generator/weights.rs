@@ -67,3 +67,13 @@ fn a_backlog_counts_unless_the_slack_excludes_it() {
     let strict = start(json!({ "metrics_ingestion_time_range_slack": "30s" }));
     check(&strict, "strict", None, backlog(), 10);
 }
+
+#[test]
+fn a_span_outside_the_sample_does_not_count() {
+    let multiplier = json!({ "enable_tracestate_span_multiplier": true });
+    let server = start(json!({ "processor": { "span_metrics": multiplier } }));
+    let mut spans = spans(3, 0);
+    spans[0].trace_state = "ot=th:8".into();
+    spans[1].trace_state = "ot=th:8;zc:1".into();
+    check(&server, "shop", None, spans, 3);
+}

@@ -88,6 +88,19 @@ fn a_grpc_call_without_an_address_has_its_interface_and_its_status() {
 }
 
 #[test]
+fn the_newest_conventions_name_the_interface_and_the_status_too() {
+    let changes = analyse(|second| {
+        let error = (second >= 800).then_some("quota");
+        let status = if error.is_some() { "RESOURCE_EXHAUSTED" } else { "OK" };
+        let rate = call("Rate", error).with("rpc.method", "tax.Rates/Rate");
+        [span(1, "Buy", 0..20, None), rate].map(|it| it.with("rpc.status_code", status)).to_vec()
+    });
+    let found = only(&changes);
+    assert_eq!((found.id.as_str(), found.impact.failed), ("errors:host:tax.Rates", 100));
+    assert!(found.summary.contains("status RESOURCE_EXHAUSTED"), "{found:?}");
+}
+
+#[test]
 fn a_database_that_drivers_name_in_different_ways_is_one_origin() {
     for (key, name, incidents) in [
         ("network.peer.address", "10.0.0.7", 1),

@@ -47,3 +47,13 @@ fn every_port_asks_its_clients_to_reconnect_and_still_answers() {
         wait(client.send(transport, Compression::None, "a", &request)).unwrap();
     }
 }
+
+#[test]
+fn a_watch_of_an_unknown_service_says_so() {
+    const SERVICE_UNKNOWN: [u8; 2] = [8, 3];
+    let server = with_receivers(json!({}), json!({}), json!({}));
+    let request = framed(b"\x0a\x05other");
+    let address = server.client().addresses.grpc;
+    let mut watch = begin(call(address, "/grpc.health.v1.Health/Watch", request), "a");
+    assert_eq!(wait(watch.chunk()).unwrap().unwrap(), framed(&SERVICE_UNKNOWN));
+}
