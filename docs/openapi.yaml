@@ -57,10 +57,10 @@ paths:
         - { name: mode, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string, enum: [all, blocks, ingesters] } }
         - { name: blockStart, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string, format: uuid } }
         - { name: blockEnd, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string, format: uuid } }
-        - { name: span_pruning, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string } }
-        - { name: span_pruning_group_by, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string } }
-        - { name: span_pruning_min_spans, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string } }
-        - { name: span_pruning_max_parent_depth, in: query, deprecated: true, description: Accepted for Tempo compatibility and ignored., schema: { type: string } }
+        - { name: span_pruning, in: query, description: Replaces groups of similar spans by summary spans., schema: { type: boolean } }
+        - { name: span_pruning_group_by, in: query, description: "Patterns of the attributes in which pruned leaves must agree, separated by commas.", schema: { type: string } }
+        - { name: span_pruning_min_spans, in: query, description: The smallest group of leaves that is pruned., schema: { type: integer, minimum: 2, default: 5 } }
+        - { name: span_pruning_max_parent_depth, in: query, description: "The levels of parents that are pruned too, or -1 for all.", schema: { type: integer, minimum: -1, default: 1 } }
       responses:
         "200":
           description: "The trace, which is empty if it is not found."

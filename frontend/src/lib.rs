@@ -30,6 +30,7 @@
 //! | `merge` | joins the answers of several tenants |
 //! | `keeping`, `deletions` | store which traces are kept longer, and which are deleted or masked |
 //! | `diff` | compares two traces |
+//! | `pruning` | replaces the repeated spans of a trace by summaries |
 //! | [`advice`] | why a query has no result |
 //! | `rewriting` | derives searches from a query, for the links of the web UI |
 //! | [`text`] | traces, incidents and differences as text, for the command line and MCP |
@@ -59,6 +60,7 @@ mod packets;
 mod parity;
 mod ports;
 mod progress;
+mod pruning;
 mod queue;
 mod readers;
 mod rewriting;

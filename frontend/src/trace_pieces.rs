@@ -13,7 +13,7 @@ use prost::{
 };
 use serde_json::Value as Json;
 use skein_base::error::Result;
-use skein_proto::tempo::{PartialStatus, TraceByIdResponse};
+use skein_proto::tempo::{PartialStatus, PruneStatus, TraceByIdResponse};
 use skein_query::TraceResult;
 use skein_spans::{
     TraceId,
@@ -45,9 +45,15 @@ pub(crate) struct TraceAnswer {
     pub(crate) found: TraceResult,
     /// Says why the trace is partial. Empty if it is complete.
     pub(crate) message: String,
+    pub(crate) prune_status: PruneStatus,
 }
 
 impl TraceAnswer {
+    /// Returns the answer with a whole trace.
+    pub(crate) fn complete(id: TraceId, found: TraceResult) -> Self {
+        Self { id, found, message: String::new(), prune_status: PruneStatus::NotPruned }
+    }
+
     fn status(&self) -> PartialStatus {
         if self.message.is_empty() { PartialStatus::Complete } else { PartialStatus::Partial }
     }
@@ -59,6 +65,7 @@ impl TraceAnswer {
             metrics: Some(trace_metrics(&self.found.stats)),
             status: self.status().into(),
             message: self.message.clone(),
+            prune_status: self.prune_status.into(),
         }
     }
 
@@ -367,7 +374,7 @@ mod tests {
 
     fn answer(trace: Vec<ResourceSpans>, message: &str) -> TraceAnswer {
         let found = TraceResult { spans: trace.into(), ..TraceResult::default() };
-        TraceAnswer { id: TraceId([7; 16]), found, message: message.into() }
+        TraceAnswer { message: message.into(), ..TraceAnswer::complete(TraceId([7; 16]), found) }
     }
 
     fn check(message: &str, form: Form, whole: &[u8]) {

@@ -420,7 +420,7 @@ fn spans_with_impossible_ids_are_reported_and_others_stored() {
     let kept = |trace: u8, id: u64, name: &str| {
         ([trace; 16], otlp::request("mixed", vec![span(trace, id, name)]).resource_spans)
     };
-    assert!(wait(client.trace(TENANT, [0; 16])).is_none());
+    assert_eq!(wait(client.get(TENANT, "/api/traces/0", &[])).status, 400, "nothing has this id");
     check_returns(&mut server, "mixed", &[kept(8, 1, "good"), kept(9, 3, "good as well")]);
 }
 

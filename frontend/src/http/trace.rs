@@ -1,5 +1,5 @@
 //! `/api/traces/{traceID}` and `/api/v2/traces/{traceID}`: returns a trace by its id. The second
-//! version can also filter spans, and returns a partial trace instead of an error if the trace is
+//! version can also filter and prune spans, and returns a partial trace instead of an error if the trace is
 //! too large.
 
 use std::sync::Arc;
@@ -13,12 +13,14 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use glob::Pattern;
 use skein_base::{
     error::{Error, ErrorKind, Result},
     stop::Stop,
     time::Window,
 };
 use skein_net::{response::Counted, tenant::Tenants};
+use skein_proto::tempo::PruneStatus;
 use skein_query::{TraceFilter, TraceRequest, TraceResult};
 use skein_spans::{BlockId, TraceId};
 
@@ -29,6 +31,7 @@ use super::{
 };
 use crate::{
     Frontend, merge,
+    pruning::Pruning,
     service::answer::warning_headers,
     trace_pieces::{Form, TraceAnswer, TracePieces},
     window::trace_window,
@@ -39,8 +42,6 @@ pub(super) const SIZE_KEY: &str = "(global.max_bytes_per_trace in the overrides)
 
 pub(super) const PARAMETERS_V1: &[&str] = &["start", "end", "mode", "blockStart", "blockEnd"];
 
-/// The parameters that begin with `span_pruning` configure the pruning of spans in Tempo. Here they
-/// are accepted and have no effect.
 pub(super) const PARAMETERS_V2: &[&str] = &[
     "start",
     "end",
@@ -57,6 +58,12 @@ pub(super) const PARAMETERS_V2: &[&str] = &[
     "span_pruning_min_spans",
     "span_pruning_max_parent_depth",
 ];
+
+/// The smallest group of leaves that is pruned, and the levels of parents, unless a request sets them.
+const PRUNED_LEAVES_DEFAULT: usize = 5;
+const PRUNED_LEVELS_DEFAULT: u32 = 1;
+/// Each pattern is matched against each attribute of each leaf.
+const PATTERNS_MAX: usize = 64;
 
 /// The most spans that are written on a thread of the API, which takes some milliseconds. Traces with
 /// more spans are written on threads for blocking work.
@@ -79,6 +86,7 @@ pub(super) async fn v1(
     let window = window(&frontend, &params)?;
     let request = TraceRequest { id, window, filter: None };
     let (mut found, _slot) = frontend.trace(&tenants, request).await?;
+    check_id(id, &found)?;
     let warnings = frontend.store_warnings(&tenants, window);
     let format = Format::of(&headers);
     // OTLP is for sending the trace elsewhere, so it has the ids as they were received.
@@ -96,9 +104,18 @@ pub(super) async fn v1(
         Format::Otlp => (format::OTLP_JSON, Form::Otlp),
     };
     let stats = found.stats;
-    let answer = TraceAnswer { id, found, message: String::new() };
+    let answer = TraceAnswer::complete(id, found);
     let response = respond(answer, form, unwritten.is_some()).await?;
     Ok(format::with_headers(response, &stats, &warnings))
+}
+
+/// Refuses the id of zeros, which loggers write if there is no trace. Receivers reject it, but old blocks
+/// may have such spans.
+fn check_id(id: TraceId, found: &TraceResult) -> Result<()> {
+    if id == TraceId::default() && found.spans.is_empty() {
+        return Err(Error::invalid("a trace id cannot be all zeros"));
+    }
+    Ok(())
 }
 
 /// Refuses traces that are larger than the limit of the tenants, or were cut. Errors: 422.
@@ -132,10 +149,14 @@ pub(super) async fn v2(
     let window = window(&frontend, &params)?;
     let request = TraceRequest { id, window, filter: filter(&params)? };
     let has_filter = request.filter.is_some();
+    let format = Format::of(&headers);
+    // OTLP is for sending the trace elsewhere, so only the request itself can have it pruned.
+    let is_default = format != Format::Otlp && prunes_by_default(&frontend, &tenants);
+    let pruning = pruning(&params, is_default)?;
     let (mut found, _slot) = frontend.trace(&tenants, request).await?;
+    check_id(id, &found)?;
     let mut warnings = Vec::from_iter(merge::stats::cut_trace_warning(&found.stats));
     warnings.extend(frontend.store_warnings(&tenants, window));
-    let format = Format::of(&headers);
     let mut left_out: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     if format == Format::Otlp {
         // This form has no place for the message that a trace is partial.
@@ -158,6 +179,11 @@ pub(super) async fn v2(
             "Trace filtered, only a subset of spans matching the filter is returned".to_owned(),
         );
     }
+    let (found, prune_status) = match pruning {
+        Some(pruning) => write_elsewhere(move || pruned(found, &pruning)).await?,
+        None => (found, PruneStatus::NotPruned),
+    };
+    left_out.extend(pruning_message(prune_status).map(str::to_owned));
     let form = match format {
         Format::Protobuf => (format::PROTOBUF, Form::ProtobufResponse),
         Format::Json => (format::JSON, Form::JsonResponse),
@@ -165,7 +191,7 @@ pub(super) async fn v2(
         Format::Otlp => (format::OTLP_JSON, Form::Otlp),
     };
     let stats = found.stats;
-    let answer = TraceAnswer { id, found, message: left_out.join("; ") };
+    let answer = TraceAnswer { id, found, message: left_out.join("; "), prune_status };
     let response = respond(answer, form, unwritten.is_some()).await?;
     Ok(format::with_headers(response, &stats, &warnings))
 }
@@ -210,9 +236,9 @@ fn streamed(first: Bytes, pieces: TracePieces) -> Body {
 
 /// Runs `write` on a thread for blocking work, so that other requests need not wait. Stops it if
 /// the client leaves.
-pub(super) async fn write_elsewhere(
-    write: impl FnOnce() -> Result<Response> + Send + 'static,
-) -> Result<Response> {
+pub(super) async fn write_elsewhere<T: Send + 'static>(
+    write: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let stop = Stop::default();
     let _waiting = stop.on_drop();
     let written = tokio::task::spawn_blocking(move || stop.sync_scope(write)).await;
@@ -252,16 +278,79 @@ fn filter(params: &Params) -> Result<Option<TraceFilter>> {
     };
     let matches = skein_traceql::parse_span_filter(text).map_err(refused)?;
     let levels_below = levels(params, "match_depth", Some(0))?;
-    let levels_above = match params.get("keep_hierarchy") {
-        Some("1" | "t" | "T" | "true" | "TRUE" | "True") => levels(params, "ancestor_depth", None)?,
-        None | Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Some(0),
-        Some(text) => {
-            return Err(Error::invalid(format!(
-                "invalid value for keep_hierarchy: {text:?} is not a boolean"
-            )));
-        }
+    let levels_above = match boolean(params, "keep_hierarchy")? {
+        Some(true) => levels(params, "ancestor_depth", None)?,
+        None | Some(false) => Some(0),
     };
     Ok(Some(TraceFilter { matches, levels_below, levels_above }))
+}
+
+fn prunes_by_default(frontend: &Frontend, tenants: &Tenants) -> bool {
+    let common = frontend.settings.trace_by_id.span_pruning_enabled_by_default;
+    let own = |tenant| frontend.operations.limits(tenant).span_pruning_enabled;
+    tenants.ids().iter().all(|tenant| own(tenant).unwrap_or(common))
+}
+
+/// Returns how the trace is pruned, or None if it is not.
+fn pruning(params: &Params, is_default: bool) -> Result<Option<Pruning>> {
+    if !boolean(params, "span_pruning")?.unwrap_or(is_default) {
+        return Ok(None);
+    }
+    let invalid =
+        |name: &str, why: String| Error::invalid(format!("invalid value for {name}: {why}"));
+    let leaves_min = match params.get("span_pruning_min_spans").map(str::parse::<usize>) {
+        None => PRUNED_LEAVES_DEFAULT,
+        Some(Ok(count @ 2..)) => count,
+        Some(_) => return Err(invalid("span_pruning_min_spans", "must be at least 2".into())),
+    };
+    let patterns = params.get("span_pruning_group_by").unwrap_or_default().split(',');
+    let patterns = Vec::from_iter(patterns.map(str::trim).filter(|pattern| !pattern.is_empty()));
+    if patterns.len() > PATTERNS_MAX {
+        return Err(invalid("span_pruning_group_by", format!("more than {PATTERNS_MAX} patterns")));
+    }
+    let group_by = patterns.into_iter().map(Pattern::new).collect::<Result<Vec<_>, _>>();
+    Ok(Some(Pruning {
+        group_by: group_by.map_err(|error| invalid("span_pruning_group_by", error.to_string()))?,
+        leaves_min,
+        parent_levels: levels(
+            params,
+            "span_pruning_max_parent_depth",
+            Some(PRUNED_LEVELS_DEFAULT),
+        )?,
+    }))
+}
+
+/// Errors: `Exhausted` if the messages of the trace do not fit into memory, `Data`.
+fn pruned(mut found: TraceResult, pruning: &Pruning) -> Result<(TraceResult, PruneStatus)> {
+    let mut trace = found.resource_spans()?;
+    let status = pruning.apply(&mut trace);
+    if status == PruneStatus::PrunedOnRead {
+        found.spans = trace.into();
+        found.spans.complete();
+    }
+    Ok((found, status))
+}
+
+fn pruning_message(status: PruneStatus) -> Option<&'static str> {
+    match status {
+        PruneStatus::NotPruned => None,
+        PruneStatus::PrunedOnWrite => Some("Trace was already pruned before it was stored"),
+        PruneStatus::PrunedOnRead => {
+            Some("Trace was pruned for this request; span_pruning=false returns all its spans")
+        }
+    }
+}
+
+/// Reads a Boolean in any of Go's spellings.
+fn boolean(params: &Params, name: &str) -> Result<Option<bool>> {
+    match params.get(name) {
+        None => Ok(None),
+        Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(Some(true)),
+        Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(Some(false)),
+        Some(text) => {
+            Err(Error::invalid(format!("invalid value for {name}: {text:?} is not a boolean")))
+        }
+    }
 }
 
 /// Reads a number of levels. -1 means all, for which None is returned.

@@ -180,7 +180,7 @@ async fn written(
         has_spans = true;
         reader.adjust(id, &mut trace.spans, is_raw)?;
         answer.next_item()?;
-        let trace = TraceAnswer { id, found: trace, message: String::new() };
+        let trace = TraceAnswer::complete(id, trace);
         for piece in TracePieces::new(trace, Form::OtlpItems)? {
             answer.push(piece?)?;
             // Each piece takes some milliseconds.

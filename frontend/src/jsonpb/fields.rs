@@ -298,6 +298,11 @@ impl ToJson for tempo::TraceByIdResponse {
             tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()),
         );
         object.string("message", &self.message);
+        object.symbol(
+            "pruneStatus",
+            self.prune_status,
+            tempo::PruneStatus::try_from(self.prune_status).ok().map(|it| it.as_str_name()),
+        );
     }
 }
 

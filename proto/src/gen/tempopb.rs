@@ -16,6 +16,9 @@ pub struct TraceByIdResponse {
     pub status: i32,
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
+    /// Set only if pruning was asked for, because released versions of Tempo lack this field.
+    #[prost(enumeration = "PruneStatus", tag = "5")]
+    pub prune_status: i32,
 }
 /// What finding a trace cost.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -515,6 +518,38 @@ impl PartialStatus {
         match value {
             "COMPLETE" => Some(Self::Complete),
             "PARTIAL" => Some(Self::Partial),
+            _ => None,
+        }
+    }
+}
+/// Whether summary spans stand for other spans of a trace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PruneStatus {
+    NotPruned = 0,
+    /// A collector has pruned the trace, so the other spans were never stored.
+    PrunedOnWrite = 1,
+    /// The trace was pruned for this request.
+    PrunedOnRead = 2,
+}
+impl PruneStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NotPruned => "NOT_PRUNED",
+            Self::PrunedOnWrite => "PRUNED_ON_WRITE",
+            Self::PrunedOnRead => "PRUNED_ON_READ",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NOT_PRUNED" => Some(Self::NotPruned),
+            "PRUNED_ON_WRITE" => Some(Self::PrunedOnWrite),
+            "PRUNED_ON_READ" => Some(Self::PrunedOnRead),
             _ => None,
         }
     }
