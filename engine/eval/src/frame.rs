@@ -181,14 +181,8 @@ impl Frame {
         debug_assert!(self.selection.is_none(), "rows of a part of a row group");
         let indices = UInt32Array::from(rows.to_vec());
         let vector = self.vector(field)?.take(&indices)?;
-        let selection = rows
-            .chunk_by(|a, b| a + 1 == *b)
-            .map(|run| run[0] as usize..run[0] as usize + run.len())
-            .collect();
-        let memory = self.memory.another();
-        memory.grow(rows.len() * MADE_BYTES)?;
-        let frame =
-            Self::unloaded(self.source.clone(), self.group, Some(selection), rows.len(), memory);
+        let frame = self.of_spans(rows);
+        frame.hold(rows.len() * MADE_BYTES)?;
         let has_rows = |column: &&Column| {
             let own = self.loaded_rows.get(column);
             own.is_none_or(|own| rows.iter().all(|&row| own.value(row as usize)))
@@ -202,8 +196,21 @@ impl Frame {
             rows.len() * WORKING_BYTES
                 + columns.values().map(|array| array_bytes(array)).sum::<usize>(),
         )?;
-        let (taken_over, held) = (Some((field.clone(), vector)), self.held.clone());
-        Ok(Self { taken_over, held, columns, is_read: true, ..frame })
+        let taken_over = Some((field.clone(), vector));
+        Ok(Self { taken_over, columns, is_read: true, ..frame })
+    }
+
+    /// Creates a frame without columns for the ascending `rows` of the row group. Their traces need
+    /// not be whole, so only fields of single spans can be read from it.
+    pub fn of_spans(&self, rows: &[u32]) -> Self {
+        let selection = rows
+            .chunk_by(|a, b| a + 1 == *b)
+            .map(|run| run[0] as usize..run[0] as usize + run.len())
+            .collect();
+        let memory = self.memory.another();
+        let frame =
+            Self::unloaded(self.source.clone(), self.group, Some(selection), rows.len(), memory);
+        Self { held: self.held.clone(), ..frame }
     }
 
     /// Returns `pattern`, compiled for the values of `matched`. For ids, see [`Matcher::of_ids`].

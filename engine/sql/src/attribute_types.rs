@@ -8,11 +8,8 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use arrow::{array::AsArray, datatypes::Int64Type};
-use futures::{
-    TryStreamExt,
-    future::{BoxFuture, try_join_all},
-};
+use arrow::{array::AsArray, datatypes::Int64Type, record_batch::RecordBatch};
+use futures::future::{BoxFuture, try_join_all};
 use skein_base::error::{Error, Result};
 use skein_catalog::segment::ColumnScope;
 use skein_eval::needs::FieldLevel;
@@ -326,11 +323,13 @@ pub(super) async fn run_probe(
     let premises = Arc::new(Premises { attributes, ..Premises::default() });
     let own = SessionParts { premises, ..parts.clone() };
     let statement = SqlStatement::prepare(parts.sources.tenant(), own, text).await?;
-    let rows = statement.started(None).await?;
-    let batches: Vec<_> = rows.batches.try_collect().await?;
-    rows.cost.count_as_planning();
+    Ok(counts_in(&statement.probe().await?))
+}
+
+/// Returns the values of a row of counts.
+pub(super) fn counts_in(batches: &[RecordBatch]) -> Vec<i64> {
     let columns = batches.iter().flat_map(|batch| batch.columns());
-    Ok(columns.flat_map(|it| it.as_primitive::<Int64Type>().values().to_vec()).collect())
+    columns.flat_map(|it| it.as_primitive::<Int64Type>().values().to_vec()).collect()
 }
 
 /// Returns the type for values of `types`. Numbers come first, since fewer statements refuse them.

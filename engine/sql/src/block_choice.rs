@@ -34,6 +34,7 @@ use super::{
     dialect::corrected,
     error::sql_error,
     linked_calls::reach_of,
+    llm_messages::MessageTable,
     llm_prices::Price,
     metrics_scan::SqlMetrics,
     placeholders::tokens,
@@ -255,6 +256,9 @@ fn need_of(scan: &TableScan) -> Option<BlockNeed> {
     let provider = source_as_provider(&scan.source).ok()?;
     if let Some(table) = provider.downcast_ref::<SqlTable>() {
         return Some(table.block_need(scan.projection.as_deref(), &scan.filters));
+    }
+    if let Some(messages) = provider.downcast_ref::<MessageTable>() {
+        return Some(messages.block_need(&scan.filters));
     }
     if let Some(metrics) = provider.downcast_ref::<SqlMetrics>() {
         // Without times, the function takes those of all spans. In a draft they begin at zero.

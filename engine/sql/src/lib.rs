@@ -31,6 +31,7 @@
 //! | `span_estimate` | the number of spans in a time range |
 //! | `counting` | the counts of views, with and without weights |
 //! | `llm_calls`, `llm_duplicates`, `llm_usage`, `llm_prices` | calls of language models, and their costs |
+//! | `llm_messages`, `llm_spans` | the messages of their conversations; reading long attributes in pieces |
 //! | `table`, `scan` | the tables that DataFusion sees, and the leaf that reads them, with its conditions and its best rows |
 //! | `metrics_scan` | the samples of a TraceQL metrics query as rows |
 //! | `analysis_scan`, `intake_rows` | incidents, differences, usage and trials of ingestion rules as rows |
@@ -96,7 +97,9 @@ mod link_targets;
 pub mod linked_calls;
 pub mod llm_calls;
 mod llm_duplicates;
+pub mod llm_messages;
 pub mod llm_prices;
+mod llm_spans;
 mod llm_usage;
 pub mod metrics_scan;
 mod names;

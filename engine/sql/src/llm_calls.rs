@@ -7,27 +7,32 @@
 use std::sync::Arc;
 
 use arrow::{
-    array::{ArrayRef, Float64Array, Int64Array},
+    array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array},
     buffer::BooleanBuffer,
 };
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 use skein_base::error::Result;
-use skein_eval::{ColumnNeeds, Frame, vector::Vector};
-use skein_source::SourceRef;
+use skein_eval::{
+    ColumnNeeds, Frame,
+    vector::{Vector, status_of},
+};
+use skein_source::{SourceRef, stats::ScanMetrics};
 use skein_spans::{
-    schema::{Column, RestScope},
+    schema::{Column, RareField, RestScope},
     value::Value,
 };
-use skein_traceql::{AttributeScope, CompareOp, FieldRef, Intrinsic};
+use skein_traceql::{AttributeScope, CompareOp, FieldRef, Intrinsic, Status};
 
 use super::{
     arrays,
     columns::SqlType,
     groups::Traces,
     llm_duplicates::{Record, duplicate_rows},
+    llm_messages::hash_of,
     llm_prices::{Price, PriceList},
-    llm_usage::{USAGE_KEY, count_in},
+    llm_spans::SpanTexts,
+    llm_usage::{RESPONSES, USAGE_KEY, Usage, count_in, model_in},
 };
 
 /// A property of a call that comes from attributes.
@@ -44,6 +49,12 @@ pub enum LlmField {
     CacheWriteTokens,
     ReasoningTokens,
     ResponseId,
+    RequestModel,
+    TotalTokens,
+    /// True if the call has succeeded, but its tokens are unknown.
+    LacksCounts,
+    /// The hash of the conversation id, or of the trace id if the call has none.
+    ConversationKey,
 }
 
 /// A span with one of these fields is a candidate for a call.
@@ -71,13 +82,24 @@ const EMBEDDINGS: [&str; 7] = [
 ];
 
 /// The memory per span for finding the calls.
-const WORKING_BYTES: usize = 24;
+const WORKING_BYTES: usize = 32;
+
+/// The most other spans that are searched for the messages of a call.
+const HOLDERS_MAX: usize = 3;
+
+/// The attribute with the parameters of a request as JSON. A failed call has its model only there.
+const PARAMETERS_KEY: &str = "llm.invocation_parameters";
+/// The attributes that have the names of Anthropic's API, in which the input excludes the cache.
+const ANTHROPIC_KEYS: [&str; 2] =
+    ["gen_ai.usage.cache_read_input_tokens", "gen_ai.usage.cache_creation_input_tokens"];
+
+const DROPPED: Column = Column::Rare(RareField::DroppedAttributes);
 
 const LIBRARY: FieldRef = FieldRef::Intrinsic(Intrinsic::InstrumentationName);
 
 impl LlmField {
     /// Returns the keys of the span attributes. The first one with a value counts.
-    fn keys(self) -> &'static [&'static str] {
+    pub(super) fn keys(self) -> &'static [&'static str] {
         match self {
             Self::Provider => &[
                 "gen_ai.provider.name",
@@ -94,6 +116,21 @@ impl LlmField {
                 "ai.response.model",
                 "ai.model.id",
                 "langfuse.observation.model.name",
+                "llm.response.model_name",
+                "llm.request.model_name",
+                PARAMETERS_KEY,
+            ],
+            Self::RequestModel => &[
+                "gen_ai.request.model",
+                "llm.request.model_name",
+                "ai.model.id",
+                PARAMETERS_KEY,
+                "gen_ai.response.model",
+                "llm.model_name",
+                "embedding.model_name",
+                "ai.response.model",
+                "langfuse.observation.model.name",
+                "llm.response.model_name",
             ],
             Self::Operation => &[
                 "gen_ai.operation.name",
@@ -146,7 +183,20 @@ impl LlmField {
                 USAGE_KEY,
             ],
             Self::ResponseId => &["gen_ai.response.id", "ai.response.id"],
-            Self::Conversation => &["gen_ai.conversation.id", "session.id"],
+            Self::TotalTokens => &[
+                "gen_ai.usage.total_tokens",
+                "llm.usage.total_tokens",
+                "llm.token_count.total",
+                "ai.usage.totalTokens",
+            ],
+            Self::Conversation | Self::ConversationKey => &[
+                "gen_ai.conversation.id",
+                "session.id",
+                "langfuse.session.id",
+                "ai.telemetry.metadata.sessionId",
+                "traceloop.association.properties.session_id",
+            ],
+            Self::LacksCounts => &[],
         }
     }
 
@@ -158,6 +208,9 @@ impl LlmField {
     /// Adds the columns of `source` that have this field.
     pub(super) fn add_needs(self, needs: &mut ColumnNeeds, source: &SourceRef) {
         needs.add(Column::ParentDistance);
+        if source.schema().has(DROPPED) {
+            needs.add(DROPPED);
+        }
         self.attributes().for_each(|field| needs.add_field(&field, source));
     }
 }
@@ -215,8 +268,9 @@ impl Attributes {
     }
 
     fn text(&self, row: usize) -> Option<Arc<str>> {
-        self.0.iter().find_map(|values| match values.single(row) {
+        self.0.iter().zip(self.1.keys()).find_map(|(values, &key)| match values.single(row) {
             Value::Nil => None,
+            Value::String(text) if key == PARAMETERS_KEY => model_in(&text),
             Value::String(text) => (!text.is_empty()).then_some(text),
             other => Some(other.to_string().into()),
         })
@@ -276,32 +330,61 @@ struct Below {
     last_call: Option<u32>,
 }
 
+/// One call of a model.
+#[derive(Debug, Default)]
+struct Call {
+    /// The span with its token counts.
+    counted_in: u32,
+    usage: Usage,
+    lacks_counts: bool,
+    is_failed: bool,
+    is_embedding: bool,
+    /// The other spans that record it: those of frameworks above it, and those of other libraries.
+    others: Vec<u32>,
+}
+
 /// The calls in a frame.
 #[derive(Debug)]
 pub struct LlmCalls {
-    /// For each call, the span with its token counts. None for other spans.
-    counted_in: Vec<Option<u32>>,
+    /// The call of each span that is one.
+    calls: HashMap<u32, Call>,
 }
 
 impl LlmCalls {
     /// Returns the columns of `source` that are needed to find calls.
     pub(super) fn needs(source: &SourceRef) -> ColumnNeeds {
+        use LlmField::{Operation, Provider, ReasoningTokens, ResponseId, TotalTokens};
         let mut needs = ColumnNeeds::default();
-        OF_CANDIDATES.iter().for_each(|field| field.add_needs(&mut needs, source));
-        LlmField::Operation.add_needs(&mut needs, source);
-        LlmField::ResponseId.add_needs(&mut needs, source);
+        let further = [Operation, ResponseId, Provider, ReasoningTokens, TotalTokens];
+        OF_CANDIDATES.iter().chain(&further).for_each(|field| field.add_needs(&mut needs, source));
         needs.add_field(&LIBRARY, source);
         needs.add(Column::StartOffset);
         needs.add(Column::Duration);
+        needs.add(Column::StatusCode);
         needs
     }
 
-    /// Finds the calls of `frame`, which must have loaded [`needs`](Self::needs). Errors:
-    /// `Internal`, `Data`, `Exhausted`.
-    pub(super) fn of(frame: &Frame, group: usize) -> Result<Self> {
+    /// Finds the calls of those traces of `frame` that have a `kept` span. Errors: those of the
+    /// source, `Exhausted`.
+    pub(super) async fn read(
+        frame: &mut Frame,
+        group: usize,
+        kept: &BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<Self> {
+        let needs = Self::needs(frame.source());
+        frame.load(&needs, metrics).await?;
         frame.hold(frame.len() * WORKING_BYTES)?;
-        let distance = frame.small_ints(Column::ParentDistance)?.values();
-        let mut calls = Self::in_trees(distance, &Roles::of(frame)?);
+        let roles = Roles::of(frame)?;
+        let mut calls = Self::in_trees(frame.small_ints(Column::ParentDistance)?.values(), &roles);
+        frame.hold(calls.calls.allocation_size())?;
+        for rows in Traces::of(frame, group)?.rows() {
+            if !rows.clone().any(|row| kept.value(row)) {
+                rows.for_each(|row| drop(calls.calls.remove(&(row as u32))));
+            }
+        }
+        calls.read_counts(frame, group)?;
+        calls.complete_counts(frame, &roles, metrics).await?;
         calls.drop_duplicates(frame, group)?;
         Ok(calls)
     }
@@ -318,14 +401,22 @@ impl LlmCalls {
             in_generation.push(if candidates.value(row) { own } else { inherited });
         }
         let mut below = vec![Below::default(); distance.len()];
-        let mut counted_in = vec![None; distance.len()];
+        let mut calls = HashMap::<u32, Call>::new();
         for row in (0..distance.len()).rev() {
             let own = below[row];
             let call = (candidates.value(row) && !own.has_candidate).then_some(row as u32);
-            counted_in[row] = call;
-            // Of several attempts without counts, the last one has succeeded.
-            if let Some(last) = own.last_call.filter(|_| counted.value(row) && !own.has_counts) {
-                counted_in[last as usize] = Some(row as u32);
+            if let Some(counted_in) = call {
+                let is_embedding = embeddings.value(row);
+                calls.insert(counted_in, Call { counted_in, is_embedding, ..Call::default() });
+            }
+            // Of several attempts, the last one has succeeded.
+            if let Some(last) = own.last_call.and_then(|last| calls.get_mut(&last)) {
+                if counted.value(row) && !own.has_counts {
+                    last.counted_in = row as u32;
+                }
+                if candidates.value(row) && last.others.len() < HOLDERS_MAX {
+                    last.others.push(row as u32);
+                }
             }
             let Some(parent) = parent(row) else { continue };
             if embeddings.value(row) && in_generation[parent] {
@@ -337,16 +428,104 @@ impl LlmCalls {
             above.has_counts |= passed.has_counts || counted.value(row);
             above.last_call = above.last_call.max(passed.last_call).max(call);
         }
-        Self { counted_in }
+        Self { calls }
+    }
+
+    /// Reads the counts in attributes, and adds the tokens of the cache where the input lacks them.
+    fn read_counts(&mut self, frame: &Frame, group: usize) -> Result<()> {
+        use LlmField::{
+            CacheWriteTokens, CachedTokens, InputTokens, OutputTokens, ReasoningTokens,
+        };
+        let mut fields = Vec::new();
+        for field in [InputTokens, OutputTokens, CachedTokens, CacheWriteTokens, ReasoningTokens] {
+            fields.push(Attributes::of(frame, field)?);
+        }
+        let totals = Attributes::of(frame, LlmField::TotalTokens)?;
+        let providers = Attributes::of(frame, LlmField::Provider)?;
+        let libraries = frame.vector(&LIBRARY)?;
+        let mut has_anthropic_keys = BooleanBuffer::new_unset(frame.len());
+        for name in ANTHROPIC_KEYS.map(str::to_owned) {
+            let values =
+                frame.vector(&FieldRef::Attribute { scope: AttributeScope::Span, name })?;
+            has_anthropic_keys = &has_anthropic_keys | &values.exists();
+        }
+        let models = Attributes::of(frame, LlmField::Model)?;
+        let sender = |row: usize| {
+            let library = Some(libraries.single(row).to_string()).filter(|it| !it.is_empty());
+            Some((library?, providers.text(row)?, models.text(row)?))
+        };
+        for rows in Traces::of(frame, group)?.rows() {
+            let mut excluding = HashSet::new();
+            let mut in_doubt = Vec::new();
+            for row in rows.map(|row| row as u32) {
+                let Some(call) = self.calls.get_mut(&row) else { continue };
+                let at = call.counted_in as usize;
+                call.usage =
+                    Usage::from_fn(|field| fields.iter().find(|it| it.1 == field)?.count(at));
+                let total = totals.count(at);
+                let is_copy_of_api = has_anthropic_keys.value(at)
+                    && total.is_none()
+                    && providers.text(at).is_some_and(|it| it.eq_ignore_ascii_case("anthropic"));
+                if is_copy_of_api || call.usage.excludes_cache(total) {
+                    call.usage.add_cache();
+                    excluding.extend(sender(at));
+                } else {
+                    in_doubt.push(row);
+                }
+            }
+            // One call shows how its library reports all calls to that model.
+            for row in in_doubt.iter().filter(|_| !excluding.is_empty()) {
+                if let Some(call) = self.calls.get_mut(row)
+                    && sender(call.counted_in as usize).is_some_and(|it| excluding.contains(&it))
+                {
+                    call.usage.add_cache();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the counts that attributes lack from the bodies of responses, and notes the calls that
+    /// still lack some.
+    async fn complete_counts(
+        &mut self,
+        frame: &mut Frame,
+        roles: &Roles,
+        metrics: &ScanMetrics,
+    ) -> Result<()> {
+        let dropped = dropped_attributes(frame)?;
+        let is_incomplete = |row: u32, usage: Usage| {
+            usage.input.is_none() || usage.output.is_none() && roles.generations.value(row as usize)
+        };
+        let mut rows: Vec<u32> = (self.calls.iter())
+            .filter(|&(&row, call)| is_incomplete(row, call.usage) || dropped.value(row as usize))
+            .map(|(&row, _)| row)
+            .collect();
+        rows.sort_unstable();
+        let calls = &mut self.calls;
+        let mut complete = |row: u32, span: &SpanTexts<'_>| -> Result<()> {
+            let reported = span.attributes.iter().find_map(|(_, json)| Usage::of_response(json));
+            if let Some((call, reported)) = calls.get_mut(&row).zip(reported) {
+                let own = call.usage;
+                call.usage = Usage::from_fn(|field| own.get(field).or(reported.get(field)));
+                // The attribute may exclude a cache whose count was dropped.
+                call.usage.input = own.input.max(reported.input);
+            }
+            Ok(())
+        };
+        RESPONSES.visit(frame, &rows, metrics, &mut complete).await?;
+        let statuses = frame.small_ints(Column::StatusCode)?.values();
+        for (&row, call) in &mut self.calls {
+            call.is_failed = status_of(statuses[row as usize]) == Status::Error;
+            call.lacks_counts = !call.is_failed && is_incomplete(row, call.usage);
+        }
+        Ok(())
     }
 
     /// Keeps one span of each call that several libraries have recorded in different branches.
     fn drop_duplicates(&mut self, frame: &Frame, group: usize) -> Result<()> {
-        use LlmField::{CacheWriteTokens, CachedTokens, InputTokens, OutputTokens};
-        let of = |field| Attributes::of(frame, field);
-        let (ids, models) = (of(LlmField::ResponseId)?, of(LlmField::Model)?);
-        let fields =
-            [of(InputTokens)?, of(OutputTokens)?, of(CachedTokens)?, of(CacheWriteTokens)?];
+        let ids = Attributes::of(frame, LlmField::ResponseId)?;
+        let models = Attributes::of(frame, LlmField::Model)?;
         let libraries = frame.vector(&LIBRARY)?;
         let starts = frame.ints(Column::StartOffset)?.values();
         let durations = frame.ints(Column::Duration)?.values();
@@ -354,27 +533,43 @@ impl LlmCalls {
         for rows in traces.rows() {
             let (mut records, memory) = (Vec::new(), frame.scratch_memory());
             for row in rows {
-                let Some(counted_in) = self.counted_in[row] else { continue };
+                let Some(&Call { usage, is_failed, .. }) = self.calls.get(&(row as u32)) else {
+                    continue;
+                };
                 let record = Record {
                     row,
                     response_id: ids.text(row),
                     model: models.text(row),
                     library: libraries.single(row).to_string(),
-                    counts: fields.each_ref().map(|field| field.count(counted_in as usize)),
+                    counts: [usage.input, usage.output, usage.cached, usage.written],
+                    is_failed,
                     start: starts[row],
                     end: starts[row].saturating_add(durations[row]),
                 };
                 memory.grow(record.bytes())?;
                 records.push(record);
             }
-            duplicate_rows(&records).into_iter().for_each(|row| self.counted_in[row] = None);
+            for (row, kept) in duplicate_rows(&records) {
+                let others = self.calls.remove(&(row as u32)).map(|call| call.others);
+                if let Some(kept) = self.calls.get_mut(&(kept as u32)) {
+                    kept.others.insert(0, row as u32);
+                    kept.others.extend(others.into_iter().flatten());
+                    kept.others.truncate(HOLDERS_MAX);
+                }
+            }
         }
         Ok(())
     }
 
     /// Returns true if the span of `row` is a call.
     pub(super) fn is_call(&self, row: usize) -> bool {
-        self.counted_in[row].is_some()
+        self.calls.contains_key(&(row as u32))
+    }
+
+    /// Returns the spans that may have the messages of the call in `row`, the likeliest first.
+    pub(super) fn holders(&self, row: u32) -> impl Iterator<Item = u32> {
+        let call = self.calls.get(&row).filter(|call| !call.is_embedding);
+        call.into_iter().flat_map(move |call| [row].into_iter().chain(call.others.iter().copied()))
     }
 
     /// Returns `field` of the calls in `rows` as `kind`. Errors: `Internal` if its columns are not
@@ -382,16 +577,29 @@ impl LlmCalls {
     pub(super) fn values(
         &self,
         frame: &Frame,
+        group: usize,
         field: LlmField,
         kind: SqlType,
         rows: &[u32],
     ) -> Result<ArrayRef> {
-        if kind == SqlType::Int {
-            return Ok(Arc::new(Int64Array::from(self.counts(frame, field, rows)?)));
+        let calls = rows.iter().map(|row| self.calls.get(row));
+        match (field, kind) {
+            (LlmField::LacksCounts, _) => {
+                return Ok(Arc::new(BooleanArray::from_iter(
+                    calls.map(|it| Some(it?.lacks_counts)),
+                )));
+            }
+            (LlmField::ConversationKey, _) => {
+                return Ok(Arc::new(Int64Array::from(conversation_keys(frame, group, rows)?)));
+            }
+            (_, SqlType::Int) => {
+                return Ok(Arc::new(Int64Array::from_iter(calls.map(|it| it?.usage.get(field)))));
+            }
+            _ => {}
         }
         let attributes = Attributes::of(frame, field)?;
         let owners = match field {
-            LlmField::Conversation => nearest_with(frame, &attributes, rows)?,
+            LlmField::Conversation => conversation_owners(frame, group, &attributes, rows)?,
             LlmField::Provider => own_or_wrappers(frame, &attributes, rows)?,
             _ => rows.to_vec(),
         };
@@ -404,43 +612,84 @@ impl LlmCalls {
         arrays::of_vector(&Vector::Values(owners.iter().map(text).collect::<Result<_>>()?), kind)
     }
 
-    fn counts(&self, frame: &Frame, field: LlmField, rows: &[u32]) -> Result<Vec<Option<i64>>> {
-        let attributes = Attributes::of(frame, field)?;
-        let count = |&row: &u32| attributes.count(self.counted_in[row as usize]? as usize);
-        Ok(rows.iter().map(count).collect())
-    }
-
     /// Returns the costs of the calls in `rows`. A call without a price or without any count has
     /// none. Errors: those of [`values`](Self::values), `Invalid` for a wrong pattern.
     pub(super) fn costs(&self, frame: &Frame, prices: &[Price], rows: &[u32]) -> Result<ArrayRef> {
         let (prices, models) = (PriceList::of(prices)?, Attributes::of(frame, LlmField::Model)?);
-        let input = self.counts(frame, LlmField::InputTokens, rows)?;
-        let cached = self.counts(frame, LlmField::CachedTokens, rows)?;
-        let written = self.counts(frame, LlmField::CacheWriteTokens, rows)?;
-        let output = self.counts(frame, LlmField::OutputTokens, rows)?;
         let mut known: HashMap<Arc<str>, Option<&Price>> = HashMap::new();
-        let cost = |(at, &row): (usize, &u32)| {
-            input[at].or(cached[at]).or(written[at]).or(output[at])?;
-            let model = models.text(row as usize)?;
+        let cost = |row: &u32| {
+            let Usage { input, output, cached, written, .. } = self.calls.get(row)?.usage;
+            input.or(cached).or(written).or(output)?;
+            let model = models.text(*row as usize)?;
             let price = (*known.entry(model).or_insert_with_key(|model| prices.find(model)))?;
             let [input, cached, written, output] =
-                [input[at], cached[at], written[at], output[at]].map(Option::unwrap_or_default);
+                [input, cached, written, output].map(Option::unwrap_or_default);
             Some(price.cost(input, cached, written, output))
         };
-        Ok(Arc::new(Float64Array::from_iter(rows.iter().enumerate().map(cost))))
+        Ok(Arc::new(Float64Array::from_iter(rows.iter().map(cost))))
     }
 }
 
-/// Returns for each of `rows` the nearest span with a text, from itself upwards, or else its root.
-fn nearest_with(frame: &Frame, attributes: &Attributes, rows: &[u32]) -> Result<Vec<u32>> {
+/// Returns the spans of which the SDK has dropped attributes. Errors: `Internal` unless the columns
+/// of some [`LlmField`] are loaded.
+pub(super) fn dropped_attributes(frame: &Frame) -> Result<BooleanBuffer> {
+    if !frame.source().schema().has(DROPPED) {
+        return Ok(BooleanBuffer::new_unset(frame.len()));
+    }
+    let counts = frame.ints(DROPPED)?;
+    Ok(BooleanBuffer::collect_bool(frame.len(), |row| {
+        counts.is_valid(row) && counts.value(row) > 0
+    }))
+}
+
+/// Returns [`LlmField::ConversationKey`] of the calls in `rows`. Errors: `Internal` if its columns
+/// are not loaded, `Data`, `Exhausted`.
+pub(super) fn conversation_keys(frame: &Frame, group: usize, rows: &[u32]) -> Result<Vec<i64>> {
+    let ids = Attributes::of(frame, LlmField::Conversation)?;
+    let owners = conversation_owners(frame, group, &ids, rows)?;
+    let (traces, places) = Traces::of(frame, group)?.ids_of(rows);
+    let key = |(owner, place): (u32, i32)| match ids.text(owner as usize) {
+        Some(id) => hash_of(&*id) as i64,
+        None => hash_of(&traces[place as usize]) as i64,
+    };
+    Ok(owners.into_iter().zip(places).map(key).collect())
+}
+
+/// Returns for each of `rows` the span with its conversation id. A call whose SDK may have dropped
+/// the id takes the last one before it in its trace.
+fn conversation_owners(
+    frame: &Frame,
+    group: usize,
+    ids: &Attributes,
+    rows: &[u32],
+) -> Result<Vec<u32>> {
+    let with_id = ids.rows_with(frame, Attributes::text);
+    let dropped = dropped_attributes(frame)?;
+    let mut nearest = nearest_with(frame, &with_id)?;
+    if dropped.count_set_bits() > 0 {
+        for trace in Traces::of(frame, group)?.rows() {
+            let mut last = None;
+            for row in trace {
+                if with_id.value(nearest[row] as usize) {
+                    last = Some(nearest[row]);
+                } else if let Some(last) = last.filter(|_| dropped.value(row)) {
+                    nearest[row] = last;
+                }
+            }
+        }
+    }
+    Ok(rows.iter().map(|&row| nearest[row as usize]).collect())
+}
+
+/// Returns for each span the nearest one `with_text`, from itself upwards, or else its root.
+fn nearest_with(frame: &Frame, with_text: &BooleanBuffer) -> Result<Vec<u32>> {
     frame.hold(frame.len() * size_of::<u32>())?;
-    let with_text = attributes.rows_with(frame, Attributes::text);
     let mut nearest: Vec<u32> = Vec::with_capacity(frame.len());
     for (row, &distance) in frame.small_ints(Column::ParentDistance)?.values().iter().enumerate() {
         let inherits = distance > 0 && !with_text.value(row);
         nearest.push(if inherits { nearest[row - distance as usize] } else { row as u32 });
     }
-    Ok(rows.iter().map(|&row| nearest[row as usize]).collect())
+    Ok(nearest)
 }
 
 /// Returns each of `rows`, or its parent if the row lacks the text and both name the same model.

@@ -16,6 +16,7 @@ pub(super) struct Record {
     pub(super) library: String,
     /// Input, output, cached and cache write tokens.
     pub(super) counts: [Option<i64>; 4],
+    pub(super) is_failed: bool,
     pub(super) start: i64,
     pub(super) end: i64,
 }
@@ -45,11 +46,11 @@ impl Record {
     }
 }
 
-/// Returns the rows to drop. Of the spans of one call, the first with the most counts stays.
-pub(super) fn duplicate_rows(records: &[Record]) -> Vec<usize> {
+/// Returns the rows to drop, each with the row that stays in its place. Of the spans of one call, the first with the most counts stays.
+pub(super) fn duplicate_rows(records: &[Record]) -> Vec<(usize, usize)> {
     let mut dropped = Vec::new();
     let mut rest = distinct_responses(records, &mut dropped);
-    rest.retain(|record| record.counts[0] > Some(0));
+    rest.retain(|record| record.counts[0] > Some(0) || record.is_failed);
     let tokens = |record: &Record| (record.counts[0], record.counts[1].unwrap_or(0));
     rest.sort_unstable_by_key(|record| (tokens(record), record.start, record.row));
     for alike in rest.chunk_by(|a, b| tokens(a) == tokens(b)) {
@@ -64,14 +65,17 @@ pub(super) fn duplicate_rows(records: &[Record]) -> Vec<usize> {
         }
         for call in &mut calls {
             call.sort_by_key(|record| std::cmp::Reverse(record.known_counts()));
-            dropped.extend(call[1..].iter().map(|record| record.row));
+            dropped.extend(call[1..].iter().map(|record| (record.row, call[0].row)));
         }
     }
     dropped
 }
 
 /// Keeps one record per response id. Some servers reuse ids, so records whose counts differ all stay.
-fn distinct_responses<'a>(records: &'a [Record], dropped: &mut Vec<usize>) -> Vec<&'a Record> {
+fn distinct_responses<'a>(
+    records: &'a [Record],
+    dropped: &mut Vec<(usize, usize)>,
+) -> Vec<&'a Record> {
     let (mut kept, mut places) = (Vec::<&Record>::new(), HashMap::<&str, usize>::new());
     for record in records {
         let id = record.response_id.as_deref();
@@ -80,11 +84,8 @@ fn distinct_responses<'a>(records: &'a [Record], dropped: &mut Vec<usize>) -> Ve
                 .all(|at| record.counts[at].zip(earlier.counts[at]).is_none_or(|(a, b)| a == b))
         {
             let is_better = record.known_counts() > earlier.known_counts();
-            dropped.push(if is_better {
-                std::mem::replace(earlier, record).row
-            } else {
-                record.row
-            });
+            let worse = if is_better { std::mem::replace(earlier, record) } else { record };
+            dropped.push((worse.row, earlier.row));
         } else {
             places.extend(id.map(|id| (id, kept.len())));
             kept.push(record);

@@ -139,7 +139,7 @@ impl Price {
     /// Returns the cost of a call. `input` includes the tokens that were `cached` or `written` to
     /// the cache.
     pub(super) fn cost(&self, input: i64, cached: i64, written: i64, output: i64) -> f64 {
-        // Some libraries leave the cached tokens out of the input. That must not lower the cost.
+        // The input may be unknown, and then counts as 0.
         let fresh = input.saturating_sub(cached).saturating_sub(written).max(0);
         let of_cached = cached as f64 * self.cached_input.unwrap_or(self.input)
             + written as f64 * self.cache_write_input.unwrap_or(self.input);

@@ -12,7 +12,8 @@ use skein_source::SourceRef;
 use skein_traceql::{FieldRef, MetricsFunction, Query};
 
 use super::{
-    analysis_scan::AnalysisTable, columns::SqlColumn, metrics_scan::SqlMetrics, table::SqlTable,
+    analysis_scan::AnalysisTable, columns::SqlColumn, llm_messages::MessageTable,
+    metrics_scan::SqlMetrics, table::SqlTable,
 };
 
 /// The memory per row of a column that a SQL scan returns, without the bytes of stored strings.
@@ -65,6 +66,11 @@ impl ReadColumns {
                 pipeline.visit_fields(&mut |field| self.fields.push(field.clone()));
             }
             return Some(table.block_need(projection, &scan.filters).whole_traces);
+        }
+        if let Some(messages) = provider.downcast_ref::<MessageTable>() {
+            self.scans += 1;
+            self.columns.extend(messages.calls().columns_read_by(None, &[]));
+            return Some(true);
         }
         if let Some(metrics) = provider.downcast_ref::<SqlMetrics>() {
             let (query, _) = parse_request(&metrics.request).ok()?;

@@ -23,6 +23,7 @@ use super::{
     counting::Counting,
     error::sql_error,
     functions::{self, AttrCall},
+    llm_messages::MessageTable,
     scan::SpanRows,
     session::{CATALOG, SessionParts, schema_name},
     system,
@@ -30,8 +31,8 @@ use super::{
 };
 
 /// The tables that each tenant has.
-pub(super) const TABLES: [&str; 7] =
-    ["spans", "traces", "events", "links", "services", "llm_calls", "whole_spans"];
+pub(super) const TABLES: [&str; 8] =
+    ["spans", "traces", "events", "links", "services", "llm_calls", "llm_messages", "whole_spans"];
 
 type FoundTable = DataFusionResult<Option<Arc<dyn TableProvider>>>;
 
@@ -96,6 +97,7 @@ pub(super) async fn add_tables(
     functions::register(state, parts, times, &spans);
 
     let (sources, prices) = (parts.sources.clone(), parts.premises.prices.clone());
+    let of_messages = parts.clone();
     let make = move |name: &str| -> FoundTable {
         let table = |level, columns| SqlTable::new(sources.clone(), level, columns);
         Ok(Some(Arc::new(match name {
@@ -106,6 +108,7 @@ pub(super) async fn add_tables(
             "llm_calls" => {
                 table(FieldLevel::Span, columns::llm_call_columns(&prices)).rows(SpanRows::LlmCalls)
             }
+            "llm_messages" => return Ok(Some(Arc::new(MessageTable::new(of_messages.clone())?))),
             "whole_spans" => table(FieldLevel::Span, columns::whole_span_columns()),
             "services" => return Ok(Some(Arc::new(services(&sources)?))),
             _ => return Ok(None),

@@ -26,13 +26,13 @@ use datafusion::{
     physical_plan::{ExecutionPlan, empty::EmptyExec, execute_stream},
 };
 use futures::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
 use skein_base::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     memory::Reservation,
     stop,
     tenant::TenantId,
@@ -71,7 +71,7 @@ use super::{
     table::SqlTable,
     undivided::needs_one_process,
     warning::{
-        self,
+        self, llm_counts,
         unknown_names::{services_in, unknown_keys, unknown_services},
     },
     wildcard,
@@ -400,21 +400,30 @@ impl SqlStatement {
         query: &str,
         table: SqlTable,
     ) -> Result<Self> {
-        let memory = FunctionMemory::default();
-        let state = new_state(tenant, &parts, &memory)?;
         let plan = LogicalPlanBuilder::scan("traceql", provider_as_source(Arc::new(table)), None)
             .and_then(LogicalPlanBuilder::build);
         let plan = plan.map_err(|error| Error::internal("planning a search").with_source(error))?;
-        let (tenant, text) = (tenant.clone(), query.to_owned());
+        let statement = Self::of_plan(tenant, parts, plan)?;
+        Ok(Self { language: Language::Traceql, text: query.to_owned(), ..statement })
+    }
+
+    /// Returns a statement without a text that runs `plan`. Errors: those of DataFusion.
+    pub(crate) fn of_plan(
+        tenant: &TenantId,
+        parts: SessionParts,
+        plan: LogicalPlan,
+    ) -> Result<Self> {
+        let memory = FunctionMemory::default();
+        let state = new_state(tenant, &parts, &memory)?;
         Ok(Self {
             planned: Arc::new((state, plan)),
-            tenant,
+            tenant: tenant.clone(),
             parts,
-            language: Language::Traceql,
+            language: Language::Sql,
             warnings: Vec::new(),
             attr_keys: Vec::new(),
             written_needs: Vec::new(),
-            text,
+            text: String::new(),
             threads: None,
             limits: SqlLimits::default(),
             memory,
@@ -509,6 +518,41 @@ impl SqlStatement {
             let keys = unknown_keys(&self.attr_keys, &self.parts).await.unwrap_or_default();
             self.warnings.extend(services.into_iter().chain(keys));
             self
+        })
+    }
+
+    /// Returns the same statement with a warning if it adds up calls of models whose tokens or price
+    /// are unknown. Errors: those of the sources.
+    pub fn with_checked_sums(mut self) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            if let Some(probe) = self.probe_of_sums() {
+                match probe.probe().await {
+                    // The statement itself may need less memory.
+                    Err(error) if error.kind() == ErrorKind::Exhausted => {
+                        self.warnings.push(llm_counts::NOT_CHECKED.to_owned());
+                    }
+                    counts => self.warnings.extend(llm_counts::warnings(&counts?)),
+                }
+            }
+            Ok(self)
+        })
+    }
+
+    /// A statement that cannot be optimised has no probe. It fails when it runs.
+    fn probe_of_sums(&self) -> Option<Self> {
+        let plan = Some(self.planned.plan()).filter(|plan| llm_counts::may_sum_calls(plan))?;
+        let plan = self.planned.state().optimize(&spell_constants(plan.clone()).ok()?).ok()?;
+        let probe = llm_counts::probe_of(&plan).ok()??;
+        Self::of_plan(&self.tenant, self.parts.clone(), probe).ok()
+    }
+
+    /// Runs a small statement that serves to plan another over the same sources, and returns its rows.
+    pub(crate) fn probe(self) -> BoxFuture<'static, Result<Vec<RecordBatch>>> {
+        Box::pin(async move {
+            let rows = self.started(None).await?;
+            let batches: Vec<RecordBatch> = rows.batches.try_collect().await?;
+            rows.cost.count_as_planning();
+            Ok(batches)
         })
     }
 

@@ -16,12 +16,13 @@ use skein_base::time::Window;
 use skein_eval::needs::FieldLevel;
 use skein_source::{indexed::seconds_of, set::SourceSet};
 use skein_spans::TraceId;
-use skein_traceql::{Pipeline, Stage};
+use skein_traceql::{AttributeScope, FieldExpr, Pipeline, SpansetExpr, Stage};
 
 use super::{
     block_choice::BlockNeed,
     columns::{Content, SqlColumn, WholeField, schema_of},
     linked_calls::Linked,
+    llm_calls::LlmField,
     pushdown::ScanBounds,
     scan::{Condition, RowExpression, SpanRows, SqlScan, is_fit},
     span_estimate::spans_in,
@@ -30,7 +31,7 @@ use super::{
 use skein_plan::scan::SourceScanExec;
 
 /// The most parts of a condition that a scan checks itself.
-const CONDITION_PARTS_MAX: usize = 64;
+pub(super) const CONDITION_PARTS_MAX: usize = 64;
 
 /// Exact percentiles keep every duration in memory. Above this many spans, sketches replace them.
 const EXACT_SPANS_MAX: u64 = 30_000_000;
@@ -141,6 +142,27 @@ impl SqlTable {
         self.traces.is_some()
     }
 
+    /// Returns true if the rows are calls of language models.
+    pub(super) fn has_llm_calls(&self) -> bool {
+        self.rows == SpanRows::LlmCalls
+    }
+
+    /// Returns a search for the traces of the conversations that `filters` name, if they name any.
+    /// The id may be on an ancestor of a call, so a filter on spans would not do.
+    fn conversation_search(&self, filters: &[Expr]) -> Option<Pipeline> {
+        let field = LlmField::Conversation;
+        let column = self.columns.iter().find(|it| it.content == Content::Llm(field))?;
+        let of_key = |key: &&str| {
+            let attribute = SqlColumn::attribute(AttributeScope::Span, key, column.kind);
+            ScanBounds::of(filters, &[SqlColumn { name: column.name.clone(), ..attribute }]).filter
+        };
+        let terms: Vec<FieldExpr> = field.keys().iter().map(of_key).collect::<Option<_>>()?;
+        let any = terms.into_iter().reduce(|one, other| FieldExpr::Or(one.into(), other.into()))?;
+        let search = Pipeline { stages: vec![Stage::Spansets(SpansetExpr::Filter(any))] };
+        // Workers get the search as text.
+        skein_traceql::parse(&search.to_string()).is_ok().then_some(search)
+    }
+
     /// Returns true if the rows are the calls of all traces, and too many for exact percentiles.
     pub(super) fn has_many_calls(&self) -> bool {
         let takes_all = self.pipeline.as_ref().is_none_or(|it| it.stages == [Stage::ALL_SPANS])
@@ -248,8 +270,8 @@ impl TableProvider for SqlTable {
                     .collect(),
             );
         }
-        let (mut sources, level, rows, pipeline) =
-            (self.sources.clone(), self.level, self.rows, self.pipeline.clone());
+        let (mut sources, level, rows) = (self.sources.clone(), self.level, self.rows);
+        let pipeline = self.pipeline.clone().or_else(|| self.conversation_search(filters));
         let need = self.block_need(projection.map(Vec::as_slice), filters);
         // Joins and groupings by trace id are much cheaper over whole traces.
         let is_by_trace =

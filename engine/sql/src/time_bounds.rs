@@ -19,7 +19,7 @@ const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 86_400 * SECOND;
 
 /// The earliest and the latest start in Unix nanoseconds. None means no bound.
-type Times = (Option<i64>, Option<i64>);
+pub(super) type Times = (Option<i64>, Option<i64>);
 
 /// Returns bounds that let through at least the rows that `filter` keeps.
 pub(super) fn times_of(filter: &Expr, columns: &[SqlColumn]) -> Times {

@@ -31,6 +31,7 @@ use skein_engine::{
         columns::SqlColumn,
         grouping::GroupByCodesExec,
         linked_calls::Linked,
+        llm_messages::LlmMessagesExec,
         metrics_scan::{MetricsColumn, SqlMetrics, SqlMetricsExec},
         pushdown::ScanBounds,
         scan::{BestOrder, BestRows, Granularity, RollupScan, SpanRows, SqlScan},
@@ -122,6 +123,9 @@ enum Node {
         partitions: usize,
     },
     GroupByCodes {},
+    LlmMessages {
+        columns: Vec<usize>,
+    },
     SqlMetrics {
         sources: ScanPlan,
         query: String,
@@ -402,6 +406,9 @@ impl PhysicalExtensionCodec for PlanCodec {
                 })
             }
             Node::GroupByCodes {} => Arc::new(GroupByCodesExec::new(only_input(inputs)?)),
+            Node::LlmMessages { columns } => {
+                Arc::new(LlmMessagesExec::new(only_input(inputs)?, columns)?)
+            }
             Node::SqlMetrics { sources, query, intervals, now_unix_nano, columns, partitions } => {
                 let request =
                     MetricsRequest { now_unix_nano, ..MetricsRequest::new(query, intervals) };
@@ -447,6 +454,8 @@ impl PhysicalExtensionCodec for PlanCodec {
             Node::NewestResults { limit: newest.limit(), order: newest.order() }
         } else if node.is::<GroupByCodesExec>() {
             Node::GroupByCodes {}
+        } else if let Some(messages) = node.downcast_ref::<LlmMessagesExec>() {
+            Node::LlmMessages { columns: messages.columns().to_vec() }
         } else if let Some(node) = node.downcast_ref::<SqlMetricsExec>() {
             let asked = node.asked();
             Node::SqlMetrics {

@@ -40,11 +40,15 @@ pub use self::{
     },
     whole::{SharedField, SpanField, WholeField, whole_span_columns},
 };
-pub(super) use self::{tables::linked_span_columns, values::weight_of};
+pub(super) use self::{
+    tables::{linked_span_columns, llm_history_columns},
+    values::weight_of,
+};
 use super::{
     calls::{CALLS, SPAN_TIMES, may_have_messages},
     functions::AttrCall,
     llm_calls::{LlmCalls, LlmField},
+    llm_messages::history_needs,
     llm_prices::Price,
     tree::TIMED_TREE,
 };
@@ -180,6 +184,8 @@ pub enum Content {
     Llm(LlmField),
     /// The cost of such a call, by these prices.
     LlmCost(Vec<Price>),
+    /// The messages of such a call, for [`llm_messages`](crate::llm_messages).
+    LlmHistory,
     /// A total over the group that the row stands for, see [`Groups`].
     GroupSpans,
     GroupErrors,
@@ -391,6 +397,7 @@ impl SqlColumn {
             Content::CallWait => &CALLS,
             Content::Llm(field) => return field.add_needs(needs, source),
             Content::LlmCost(_) => return needs.add_all(&LlmCalls::needs(source)),
+            Content::LlmHistory => return needs.add_all(&history_needs(source)),
             Content::GroupErrors => &[Column::StatusCode],
             Content::GroupStart => &[Column::TraceStart, Column::StartOffset],
             Content::GroupEnd => &[Column::TraceStart, Column::StartOffset, Column::Duration],

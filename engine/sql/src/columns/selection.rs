@@ -27,13 +27,23 @@ pub struct Selection {
     pub groups: Option<Groups>,
     /// The calls of language models, if the rows are such calls.
     pub llm_calls: Option<LlmCalls>,
+    /// The messages of each of these calls, if a column has them. Rows cannot be dropped afterwards.
+    pub llm_histories: Option<ArrayRef>,
 }
 
 impl Selection {
     /// Selects one span per row: `spans`, or all.
     pub fn of(spans: Option<UInt32Array>) -> Self {
         let level = FieldLevel::Span;
-        Self { level, spans, entries: None, spansets: None, groups: None, llm_calls: None }
+        Self {
+            level,
+            spans,
+            entries: None,
+            spansets: None,
+            groups: None,
+            llm_calls: None,
+            llm_histories: None,
+        }
     }
 
     /// Returns the number of rows in a frame of `spans` spans.
@@ -102,6 +112,11 @@ impl Selection {
     pub(super) fn llm_calls(&self) -> Result<&LlmCalls> {
         let calls = self.llm_calls.as_ref();
         calls.ok_or_else(|| Error::internal("LLM call columns were requested from a span scan"))
+    }
+
+    pub(super) fn llm_histories(&self) -> Result<&ArrayRef> {
+        let histories = self.llm_histories.as_ref();
+        histories.ok_or_else(|| Error::internal("the messages of calls were not read"))
     }
 
     /// Returns the values of the selected spans. `values` has one per span of the frame.

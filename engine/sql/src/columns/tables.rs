@@ -9,13 +9,17 @@ use skein_catalog::segment::{ColumnKind, ColumnScope, IndexedColumn};
 use skein_source::SourceRef;
 use skein_spans::{
     columns::AttributeType,
-    schema::{AttributeField, Column, TextForm},
+    schema::{AttributeField, Column, RareField, TextForm},
     shared::SharedSnapshot,
 };
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
 
 use super::{Content, SqlColumn, SqlType};
-use crate::{llm_calls::LlmField, llm_prices::Price};
+use crate::{
+    llm_calls::LlmField,
+    llm_messages::{HISTORY, KEY},
+    llm_prices::Price,
+};
 
 /// The columns that every table of spans has, in order.
 static SPAN_COLUMNS: LazyLock<Vec<SqlColumn>> = LazyLock::new(|| {
@@ -109,8 +113,9 @@ pub(crate) fn linked_span_columns(with_times: bool) -> Vec<SqlColumn> {
 
 /// Returns the columns of `llm_calls`, which has one row per call of a language model.
 pub fn llm_call_columns(prices: &[Price]) -> Vec<SqlColumn> {
-    use SqlType::{Dictionary, Float, Int, Text};
+    use SqlType::{Bool, Dictionary, Float, Int, Text};
     let column = |name, kind, field| SqlColumn::new(name, kind, Content::Llm(field), true);
+    let dropped = Content::Count(Column::Rare(RareField::DroppedAttributes));
     let mut columns = of_spans(&["trace_id", "span_id", "start_time", "duration_nanos", "status"]);
     columns.push(SqlColumn::attribute(AttributeScope::Resource, SERVICE_NAME, Dictionary));
     columns.extend(of_spans(&["root_name"]));
@@ -126,8 +131,20 @@ pub fn llm_call_columns(prices: &[Price]) -> Vec<SqlColumn> {
         SqlColumn::weight(),
         column("cache_write_tokens", Int, LlmField::CacheWriteTokens),
         column("reasoning_tokens", Int, LlmField::ReasoningTokens),
+        column("request_model", Dictionary, LlmField::RequestModel),
+        column("lacks_counts", Bool, LlmField::LacksCounts),
+        SqlColumn::new("dropped_attributes_count", Int, dropped, false),
     ]);
+    columns.extend(of_spans(&["status_message"]));
     columns
+}
+
+/// Returns the columns with these `names` of the calls from which `llm_messages` is made.
+pub(crate) fn llm_history_columns(names: &[&str]) -> Vec<SqlColumn> {
+    let mut all = llm_call_columns(&[]);
+    all.push(SqlColumn::new(KEY, SqlType::Int, Content::Llm(LlmField::ConversationKey), false));
+    all.push(SqlColumn::new(HISTORY, SqlType::Text, Content::LlmHistory, true));
+    names.iter().filter_map(|name| all.iter().find(|it| it.name == *name).cloned()).collect()
 }
 
 /// Returns the fixed columns of `spans` with these names, in this order.

@@ -104,12 +104,19 @@ impl SqlColumn {
             }
             Content::Llm(field) => {
                 let rows = selection.rows(frame.len());
-                return selection.llm_calls()?.values(frame, *field, self.kind, rows.values());
+                return selection.llm_calls()?.values(
+                    frame,
+                    group,
+                    *field,
+                    self.kind,
+                    rows.values(),
+                );
             }
             Content::LlmCost(prices) => {
                 let rows = selection.rows(frame.len());
                 return selection.llm_calls()?.costs(frame, prices, rows.values());
             }
+            Content::LlmHistory => return selection.llm_histories().cloned(),
             Content::GroupServices => {
                 return selection.groups()?.service_lists(frame, &selection.rows(frame.len()));
             }

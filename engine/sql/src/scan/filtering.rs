@@ -1,6 +1,7 @@
 //! Finds the rows of a row group that pass the bounds and the conditions of a scan.
 
 use arrow::buffer::BooleanBuffer;
+use futures::FutureExt;
 use skein_base::error::Result;
 use skein_eval::{
     ColumnNeeds, Frame, mask,
@@ -19,6 +20,7 @@ use super::{Condition, SpanRows, SqlScan, rows_of};
 use crate::{
     columns::{Content, Selection, SqlColumn},
     llm_calls::may_have_calls,
+    llm_messages::read_histories,
 };
 use skein_plan::optimize::filter_terms;
 
@@ -134,7 +136,17 @@ impl SqlScan {
                 selected.keep(rows)?;
             }
         }
-        Ok((selected.len(frame.len()) > 0).then_some(selected))
+        if selected.len(frame.len()) == 0 {
+            return Ok(None);
+        }
+        if let Some(calls) = &selected.llm_calls
+            && self.columns.iter().any(|column| column.content == Content::LlmHistory)
+        {
+            let rows = selected.rows(frame.len());
+            let histories = read_histories(frame, group, calls, rows.values(), metrics).boxed();
+            selected.llm_histories = Some(histories.await?);
+        }
+        Ok(Some(selected))
     }
 }
 
@@ -178,7 +190,8 @@ pub(super) async fn load(
     metrics: &ScanMetrics,
 ) -> Result<()> {
     let [mut whole, mut partly] = [ColumnNeeds::default(), ColumnNeeds::default()];
-    for column in columns {
+    // Histories have been read in pieces.
+    for column in columns.iter().filter(|column| column.content != Content::LlmHistory) {
         // Events and links are selected by their positions among those of all rows.
         let is_partly = selected.level == FieldLevel::Span && column.reads_only_its_rows();
         column.add_needs(if is_partly { &mut partly } else { &mut whole }, frame.source());

@@ -75,6 +75,7 @@ use super::{
     groups::{Groups, Traces},
     linked_calls::{Linked, linked_calls, remaining_calls},
     llm_calls::{LlmCalls, candidate_keys},
+    llm_usage::RESPONSES,
     peer_calls::peer_calls,
     pushdown::ScanBounds,
 };
@@ -309,8 +310,7 @@ impl SqlScan {
                 return Ok(Selection::of(Some(chosen(kept, |row| calls.is_call(row)))));
             }
             SpanRows::LlmCalls => {
-                frame.load(&LlmCalls::needs(frame.source()), metrics).await?;
-                let calls = LlmCalls::of(frame, group)?;
+                let calls = LlmCalls::read(frame, group, kept, metrics).boxed().await?;
                 let rows = chosen(kept, |row| calls.is_call(row));
                 return Ok(Selection { llm_calls: Some(calls), ..Selection::of(Some(rows)) });
             }
@@ -613,6 +613,7 @@ impl ScanWork for SqlScan {
             (FieldLevel::Link, _) | (_, SpanRows::Calls | SpanRows::LinkedCalls) => {
                 needs.add(Column::LinkIds)
             }
+            (_, SpanRows::LlmCalls) => needs.add_all(&RESPONSES.needs(source)),
             (_, SpanRows::PeerCalls) => needs.add_all(&skein_summary::calls::peer_needs(source)),
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! Finds statements that are valid, but probably do not compute what their author expects.
 
+pub(crate) mod llm_counts;
 pub(crate) mod unknown_names;
 mod weights;
 
@@ -16,7 +17,10 @@ use datafusion::{
 use skein_query::warning::Warning;
 use skein_source::set::SourceSet;
 
-use super::{metrics_scan::SqlMetrics, spelling::impossible_value, table::SqlTable};
+use super::{
+    llm_messages::MessageTable, metrics_scan::SqlMetrics, spelling::impossible_value,
+    table::SqlTable,
+};
 
 /// pandas, Polars and DuckDB keep the fraction, so their users get an error rate of 0 here.
 const WHOLE_DIVISION: &str = "integer division drops the fraction, so 1 / 2 is 0: write 1.0 * a / b to keep it, or floor(a \
@@ -160,8 +164,9 @@ fn needs_whole_traces(node: &LogicalPlan) -> bool {
         let Ok(provider) = source_as_provider(&scan.source) else { return false };
         let read: Vec<usize> =
             named.iter().filter_map(|name| provider.schema().index_of(name).ok()).collect();
-        provider
-            .downcast_ref::<SqlTable>()
-            .is_some_and(|it| it.block_need(Some(&read), &[]).whole_traces)
+        provider.downcast_ref::<MessageTable>().is_some()
+            || provider
+                .downcast_ref::<SqlTable>()
+                .is_some_and(|it| it.block_need(Some(&read), &[]).whole_traces)
     })
 }

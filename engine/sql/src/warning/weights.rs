@@ -8,7 +8,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan, WindowFunctionDefinition},
 };
 
-use crate::{columns::WEIGHT, table::SqlTable};
+use crate::{columns::WEIGHT, llm_messages::MessageTable, table::SqlTable};
 
 /// The aggregates whose result is one of their values. Weights cannot improve them.
 const CHOOSING: [&str; 7] =
@@ -64,6 +64,7 @@ impl Totals {
                 let table = source_as_provider(&scan.source);
                 rows.are_sampled = table.is_ok_and(|it| {
                     it.downcast_ref::<SqlTable>().is_some_and(|it| !it.names_traces())
+                        || it.downcast_ref::<MessageTable>().is_some()
                 });
                 rows.weighted.insert(WEIGHT.to_owned());
                 return rows;

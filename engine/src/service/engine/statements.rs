@@ -270,7 +270,7 @@ impl Planning<'_> {
                 statement = Box::pin(self.typed_over(&merging, needs)).await?;
             }
         }
-        Ok(statement.with_checked_names().await)
+        statement.with_checked_names().await.with_checked_sums().await
     }
 
     /// Plans over `sources`, with the types that the attributes have in the time range of `needs`.
