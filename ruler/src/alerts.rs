@@ -204,6 +204,17 @@ mod tests {
     }
 
     #[test]
+    fn an_alert_keeps_the_value_with_which_it_fired() {
+        let rule = rule("alert: A, expr: '{}', for: 1m");
+        let mut alerts = Vec::new();
+        for (minute, expected) in [(1, None), (2, Some("2e+00")), (3, Some("2e+00"))] {
+            let appearing = vec![Alert { value: f64::from(minute), ..Alert::default() }];
+            alerts = step(&rule, &alerts, appearing, true, minute * 60).alerts;
+            assert_eq!(alerts[0].fired_value.as_deref(), expected);
+        }
+    }
+
+    #[test]
     fn values_that_json_lacks_are_saved() {
         for value in [f64::INFINITY, f64::NEG_INFINITY, f64::NAN, 0.1] {
             let json = serde_json::to_string(&Alert { value, ..Alert::default() }).unwrap();

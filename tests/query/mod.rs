@@ -7,6 +7,7 @@
 //! | `changes` | the analysis finds planted faults, however spans are stored and asked for, at a cost with a bound |
 //! | `charts` | a chart that ends now has no false drop, and is not empty after an installation |
 //! | `conformance` | the answers recorded from Grafana Tempo, in `golden/conformance` |
+//! | `figures` | edges, differences and derived searches agree with the spans that were sent |
 //! | `jaeger` | Jaeger's query API answers as a real Jaeger does, serves its page, and obeys keys, tenants and limits |
 //! | `llm` | `llm_calls` has the tokens of recorded agents and of real instrumentation libraries, and their costs |
 //! | `matches` | the matches of a search do not depend on the spelling of ids, lists, times and text |
@@ -31,6 +32,7 @@ pub mod changes;
 pub mod charts;
 pub mod compare;
 pub mod conformance;
+pub mod figures;
 pub mod jaeger;
 pub mod llm;
 pub mod matches;

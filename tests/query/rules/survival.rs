@@ -27,7 +27,15 @@ fn file(further: &[&str]) -> String {
 /// Returns the state, the beginning and the trace of both alerts.
 fn states(client: &Client) -> Vec<Value> {
     let alerts = data(client, TENANT, "alerts")["alerts"].take();
-    let state = |it: &Value| json!([it["state"], it["activeAt"], it["annotations"]["trace_id"]]);
+    let state = |it: &Value| {
+        json!([
+            it["state"],
+            it["activeAt"],
+            it["annotations"]["trace_id"],
+            it["firedAt"],
+            it["firedValue"]
+        ])
+    };
     alerts.as_array().unwrap().iter().map(state).collect()
 }
 

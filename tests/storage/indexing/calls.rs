@@ -29,6 +29,7 @@ use crate::{
 };
 
 const HABITS: Habits = Habits { limits: |it| it.tables = TableLimits::ALWAYS, ..Habits::PLAIN };
+const SERVER: i32 = 2;
 const CLIENT: i32 = 3;
 /// The attributes of a span, and the server and connection type that they stand for.
 const PEERS: [(&[(&str, &str)], &str); 6] = [
@@ -45,8 +46,22 @@ struct Chains {
     store: Arc<InMemory>,
     indexer: Indexer,
     random: Random,
-    /// The edge that a span makes if it has no child, by trace and span id.
-    peers: BTreeMap<(u64, u64), Option<String>>,
+    /// The spans by trace and span id.
+    peers: BTreeMap<(u64, u64), Sent>,
+}
+
+/// What decides whether a span is a call to a peer.
+struct Sent {
+    service: &'static str,
+    kind: i32,
+    has_url: bool,
+    peer: &'static str,
+}
+
+impl Sent {
+    fn is_database_call(&self) -> bool {
+        self.kind == CLIENT && self.peer.ends_with("database")
+    }
 }
 
 impl Chains {
@@ -77,7 +92,7 @@ impl Chains {
                     }
                 };
                 let span = Span {
-                    kind: random.pick(&[2, CLIENT, CLIENT, 4, 5]),
+                    kind: random.pick(&[SERVER, CLIENT, CLIENT, 4, 5]),
                     status: Some(Status { code: random.pick(&[0, 0, 1, 2]), ..Status::default() }),
                     links: random.list(2, link),
                     attributes: attributes
@@ -86,8 +101,8 @@ impl Chains {
                         .collect(),
                     ..otlp::span(u128::from(trace).to_be_bytes(), id, id - 1, "work", start, nanos)
                 };
-                let is_call = span.kind == CLIENT && !peer.is_empty();
-                self.peers.insert((trace, id), is_call.then(|| format!("{service}|{peer}")));
+                let has_url = attributes.iter().any(|it| it.0.contains("url"));
+                self.peers.insert((trace, id), Sent { service, kind: span.kind, has_url, peer });
                 decode(&otlp::request(service, vec![span]).encode_to_vec(), &mut builder).unwrap();
             }
         }
@@ -98,11 +113,16 @@ impl Chains {
 
     /// Returns the rows for databases and hosts by their definition.
     fn expected_peers(&self) -> Vec<String> {
-        let mut counts: BTreeMap<&String, u64> = BTreeMap::new();
-        for (&(trace, id), edge) in &self.peers {
-            if let Some(edge) = edge.as_ref().filter(|_| !self.peers.contains_key(&(trace, id + 1)))
-            {
-                *counts.entry(edge).or_default() += 1;
+        let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+        for (&(trace, id), span) in &self.peers {
+            let below = || self.peers.range((trace, id + 1)..(trace + 1, 0)).map(|it| it.1);
+            let wraps_call = below()
+                .any(|it| it.service != span.service || it.kind == SERVER || it.is_database_call());
+            let is_http_detail = below().any(|it| it.kind == CLIENT && it.has_url)
+                || self.peers.get(&(trace, id - 1)).is_some_and(Sent::is_database_call);
+            let is_call = !wraps_call && (span.is_database_call() || !is_http_detail);
+            if span.kind == CLIENT && !span.peer.is_empty() && is_call {
+                *counts.entry(format!("{}|{}", span.service, span.peer)).or_default() += 1;
             }
         }
         counts.into_iter().map(|(edge, count)| format!("|{edge}|{count}|")).collect()

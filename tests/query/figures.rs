@@ -1,0 +1,308 @@
+//! The figures and searches that the web UI takes from the server: each search finds the spans that
+//! its figure has counted.
+
+use serde_json::{Value, json};
+use skein_proto::otlp::{
+    common::v1::any_value,
+    trace::v1::{Span, Status},
+};
+use skein_testkit::shop::Shop;
+
+use crate::support::otlp;
+
+const MILLI: u64 = 1_000_000;
+const START_SECONDS: u64 = 1_699_999_200;
+const INTERNAL: i32 = 1;
+const SERVER: i32 = 2;
+const CLIENT: i32 = 3;
+
+/// A span of a generated trace. Its id is its position, from 1.
+#[derive(Clone)]
+struct Step {
+    parent: u64,
+    service: &'static str,
+    name: &'static str,
+    kind: i32,
+    millis: u64,
+    error: Option<String>,
+    attributes: Vec<(&'static str, Value)>,
+}
+
+impl Step {
+    fn new(parent: u64, service: &'static str, name: &'static str, kind: i32) -> Self {
+        Self { parent, service, name, kind, millis: 3, error: None, attributes: Vec::new() }
+    }
+
+    fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
+        self.attributes.push((key, value.into()));
+        self
+    }
+
+    fn lasting(self, millis: u64) -> Self {
+        Self { millis, ..self }
+    }
+
+    fn failing(self, is_failed: bool) -> Self {
+        Self { error: is_failed.then(|| "refused".to_owned()), ..self }
+    }
+
+    fn span(&self, trace: u64, id: u64) -> Span {
+        let start = (START_SECONDS * 1000 + 100 * trace) * MILLI;
+        let attribute = |(key, value): &(&'static str, Value)| match value.as_i64() {
+            Some(number) => otlp::attribute(key, any_value::Value::IntValue(number)),
+            None => otlp::attribute(key, otlp::text(value.as_str().unwrap())),
+        };
+        let trace_id = u128::from(trace + 1).to_be_bytes();
+        Span {
+            kind: self.kind,
+            status: self.error.clone().map(|message| Status { code: 2, message }),
+            attributes: self.attributes.iter().map(attribute).collect(),
+            ..otlp::span(trace_id, id, self.parent, self.name, start, self.millis * MILLI)
+        }
+    }
+}
+
+/// Returns a server with these traces. Each service has one version.
+fn shop_with(traces: Vec<Vec<Step>>) -> Shop {
+    let mut request = otlp::request("none", Vec::new());
+    request.resource_spans.clear();
+    for (trace, steps) in (0_u64..).zip(traces) {
+        for (id, step) in (1_u64..).zip(steps) {
+            let mut own = otlp::request(step.service, vec![step.span(trace, id)]).resource_spans;
+            let version = otlp::attribute("service.version", otlp::text(step.service));
+            own[0].resource.as_mut().unwrap().attributes.push(version);
+            request.resource_spans.append(&mut own);
+        }
+    }
+    let shop = Shop::start(json!({}));
+    shop.send(&request);
+    shop
+}
+
+fn rows(shop: &Shop, statement: &str) -> Vec<Value> {
+    shop.json("/api/sql", &[("q", statement)]).as_array().unwrap().clone()
+}
+
+fn matches(shop: &Shop, query: &Value) -> Value {
+    let query = query.as_str().unwrap().replace('\'', "''");
+    rows(shop, &format!("SELECT count(*) AS n FROM traceql('{query}')"))[0]["n"].clone()
+}
+
+fn request_with_calls(number: u64) -> Vec<Step> {
+    let is_refused = number.is_multiple_of(4);
+    let call = |name| Step::new(1, "web", name, CLIENT);
+    let local = |system: &str, port: u64| {
+        call("connect")
+            .with("db.system", system)
+            .with("net.peer.name", "localhost")
+            .with("net.peer.port", port)
+    };
+    let mut steps = vec![
+        Step::new(0, "web", "GET /", SERVER),
+        // A pool's span wraps that of the driver, which wraps that of the socket.
+        local("postgresql", 5432).failing(is_refused),
+        Step { parent: 2, ..local("postgresql", 5432).failing(is_refused) },
+        Step::new(3, "web", "tcp.connect", INTERNAL).with("net.peer.name", "localhost"),
+        local("redis", 6379),
+        call("search").with("db.system", "elasticsearch").with("server.address", "es"),
+        Step::new(6, "web", "POST", CLIENT).with("url.full", "http://es:9200/_search"),
+        match number % 10 {
+            0 => call("GET").with("net.peer.name", "bank.example").lasting(2000),
+            1 => call("GET").with("url.full", "https://ann:secret@bank.example/pay"),
+            _ => call("GET").with("server.address", "bank.example").with("server.port", 443),
+        },
+        Step::new(8, "web", "dns.lookup", CLIENT),
+        call("SELECT")
+            .with("db.system", "mysql")
+            .with("db.name", ["orders", "users"][number as usize % 2]),
+        call("GET").with("server.address", "10.0.0.7").failing(is_refused).lasting(9),
+    ];
+    if !is_refused {
+        steps.push(Step::new(11, "cart", "GET /cart", SERVER));
+    }
+    steps
+}
+
+#[test]
+fn each_peer_is_one_node_and_its_search_finds_its_calls() {
+    let shop = shop_with((0..40).map(request_with_calls).collect());
+    for place in ["live", "flushed"] {
+        let edges = rows(&shop, "SELECT * FROM dependency_graph() ORDER BY server");
+        let figures =
+            |it: &Value| json!([it["server"], it["connection_type"], it["calls"], it["errors"]]);
+        let expected = json!([
+            ["bank.example", "virtual_node", 40, 0],
+            ["cart", "", 40, 10],
+            ["es", "database", 40, 0],
+            ["localhost:5432", "database", 40, 10],
+            ["localhost:6379", "database", 40, 0],
+            ["orders", "database", 20, 0],
+            ["users", "database", 20, 0],
+        ]);
+        assert_eq!(edges.iter().map(figures).collect::<Value>(), expected, "{place}");
+        for edge in &edges {
+            assert_eq!(matches(&shop, &edge["query"]), edge["calls"], "{edge}");
+            assert_eq!(matches(&shop, &edge["failed_query"]), edge["errors"], "{edge}");
+        }
+        for (at, column, millis) in [
+            (0, "p50_nanos", 3.0),
+            (0, "p95_nanos", 2000.0),
+            (1, "p99_nanos", 3.0),
+            (1, "caller_p99_nanos", 9.0),
+        ] {
+            let ratio = edges[at][column].as_f64().unwrap() / (millis * 1e6);
+            assert!((ratio - 1.0).abs() <= 0.005, "{column} of {}", edges[at]);
+        }
+        shop.client().flush();
+    }
+}
+
+#[test]
+fn derived_searches_find_the_spans_of_their_figure() {
+    let trace = |number: u64| {
+        let root = Step::new(0, "web", ["a", "b"][number as usize % 2], SERVER);
+        let root = match number % 3 {
+            0 => root.with("code", "200"),
+            1 => root.with("code", 200),
+            _ => root,
+        };
+        let error = (number < 5).then(|| format!("GET /pay?order={number} failed"));
+        let child = Step::new(1, "web", "step", INTERNAL).with("shard", number % 2);
+        vec![Step { error, ..root.lasting(10 * (number + 1)) }, child]
+    };
+    let shop = shop_with((0..12).map(trace).collect());
+    let rewrite = |params: &[(&str, &str)]| shop.json("/api/traceql/rewrite", params);
+    let ratio = "({ status = error } | rate() by (name)) / ({ } | rate() by (name)) > 0.05";
+    let slow = r#"[["duration", ">=", 100000000]]"#;
+    for (query, terms, expected) in [
+        (ratio, r#"[["name", "=", {"stringValue": "a"}]]"#, 3),
+        (r#"{ name = "a" } || { name = "b" }"#, slow, 3),
+        ("{ } | count() > 1 // both", slow, 3),
+        (r#"({ name = "a" } | count() > 0) || ({ name = "b" })"#, slow, 3),
+        ("{ } | rate() by (span.code)", r#"[["span.code", "=", "200"]]"#, 4),
+        ("{ } | rate() by (span.code)", r#"[["span.code", "=", {"intValue": "200"}]]"#, 4),
+        ("{ kind = server }", r#"[["span.code", "=", null], ["status", "=", "unset"]]"#, 3),
+        (r#"{ name = "a" || name = "b" }"#, r#"["status = error || duration > 115ms"]"#, 6),
+        ("{ }", r#"[["statusMessage", "like", "GET /pay?order={*} failed"]]"#, 5),
+    ] {
+        let search = &rewrite(&[("q", query), ("where", terms)])["query"];
+        assert_eq!(matches(&shop, search), expected, "{query} with {terms}: {search}");
+    }
+    let related =
+        rewrite(&[("q", "{ status = error }"), ("related", r#"[["span.shard", "=", 0]]"#)]);
+    assert_eq!(matches(&shop, &related["query"]), 3, "{related}");
+    let statement = "SELECT without_ids(status_message) AS reason, count(*) AS n FROM spans \
+                     WHERE status = 'error' GROUP BY 1";
+    assert_eq!(rows(&shop, statement), [json!({ "reason": "GET /pay?order={*} failed", "n": 5 })]);
+
+    let chart = rewrite(&[("q", r#"{ name = "a" } // all"#), ("function", "rate() by (name)")]);
+    assert_eq!(chart["query"], r#"{ name = "a" } | rate() by (name)"#);
+    for (query, baseline, nanos) in [
+        (
+            r#"{ name = "a" && kind = server && status = error }"#,
+            r#"{ name = "a" && kind = server }"#,
+            None,
+        ),
+        (r#"{ duration >= 2ms } > { name = "b" }"#, r#"{ name = "b" } < { }"#, Some(2 * MILLI)),
+    ] {
+        let expected = json!({ "baseline": baseline, "shortestNanos": nanos });
+        assert_eq!(rewrite(&[("q", query)])["symptom"], expected);
+    }
+    let p95 = "({ } | quantile_over_time(duration, .95))";
+    for (query, expected) in [
+        (ratio.to_owned(), json!([false, false, [0.05]])),
+        (format!("{p95} / {p95}"), json!([false, false, []])),
+        (
+            "({ } | sum_over_time(duration)) / ({ } | count_over_time())".to_owned(),
+            json!([true, false, []]),
+        ),
+        ("{ } | max_over_time(duration) >= 500ms // slow".to_owned(), json!([true, false, [0.5]])),
+        ("({ } | rate()) * 100 > 1 < 5".to_owned(), json!([false, true, [1.0, 5.0]])),
+    ] {
+        let it = &rewrite(&[("q", query.as_str()), ("above", "7")])["metrics"];
+        assert_eq!(
+            json!([it["isDuration"], it["isAdditive"], it["thresholds"]]),
+            expected,
+            "{query}"
+        );
+        for (key, thresholds) in [("withoutThresholds", json!([])), ("withThreshold", json!([7.0]))]
+        {
+            let again = rewrite(&[("q", it[key].as_str().unwrap())]);
+            assert_eq!(again["metrics"]["thresholds"], thresholds, "{it}");
+        }
+    }
+    for (terms, message) in
+        [("{}", "must be a JSON list"), (r#"[["status", "=", "bad"]]"#, "cannot compare")]
+    {
+        shop.check("/api/traceql/rewrite", &[("q", "{ }"), ("where", terms)], 400, message);
+    }
+}
+
+/// Returns the conditions that the traces of `query` have in common, and those that say the same.
+fn in_common(shop: &Shop, query: &str, against: &str) -> Vec<String> {
+    let start = START_SECONDS.to_string();
+    let end = (START_SECONDS + 600).to_string();
+    let params =
+        [("q", query), ("against", against), ("start", start.as_str()), ("end", end.as_str())];
+    let mut all = Vec::new();
+    for difference in shop.json("/api/differences", &params)["differences"].as_array().unwrap() {
+        for it in [difference].into_iter().chain(difference["same"].as_array().unwrap()) {
+            all.push(format!(
+                "{} = {}",
+                it["key"].as_str().unwrap(),
+                it["value"].as_str().unwrap()
+            ));
+        }
+    }
+    all
+}
+
+#[test]
+fn a_slow_statement_is_not_blamed_on_its_kind_of_request() {
+    let trace = |number: u64| {
+        let query = |service, text: &str| {
+            Step::new(1, service, "SELECT", CLIENT).with("db.query.text", text)
+        };
+        if !number.is_multiple_of(5) {
+            return vec![Step::new(0, "web", "GET /", SERVER), query("web", "SELECT page")];
+        }
+        let tier = ["gold", "basic", "free"][number as usize % 3];
+        let root = Step::new(0, "reports", "GET /report", SERVER).with("tier", tier);
+        vec![root, query("reports", "SELECT sum").lasting(900)]
+    };
+    let shop = shop_with((0..300).map(trace).collect());
+    let found =
+        in_common(&shop, r#"{ name = "SELECT" && duration > 500ms }"#, r#"{ name = "SELECT" }"#);
+    assert!(found.iter().any(|it| it == "span.db.query.text = SELECT sum"), "{found:?}");
+    assert!(!found.iter().any(|it| it.contains("tier") || it.contains("version")), "{found:?}");
+}
+
+#[test]
+fn an_attribute_that_only_the_slow_spans_lack_is_reported() {
+    let trace = |number: u64| {
+        let root = Step::new(0, "web", "GET /", SERVER);
+        vec![if number < 20 { root.lasting(900) } else { root.with("cache.key", number) }]
+    };
+    let shop = shop_with((0..300).map(trace).collect());
+    assert_eq!(in_common(&shop, "{ duration > 500ms }", "{ }"), ["span.cache.key = nil"]);
+}
+
+#[test]
+fn a_missing_parent_is_told_and_its_time_is_not_blamed() {
+    let root = Step::new(0, "web", "GET /", SERVER).lasting(900);
+    let shop = shop_with(vec![vec![root, Step::new(9, "cart", "SELECT", CLIENT)]]);
+    let text = shop.succeed(&["trace", "00000000000000000000000000000001"]);
+    assert!(
+        text.contains("incomplete trace: the parent of cart · SELECT has not arrived"),
+        "{text}"
+    );
+    assert!(!text.contains("Where the time went") && !text.contains("Uninstrumented"), "{text}");
+}
+
+#[test]
+fn csv_quotes_semicolons_and_tabs() {
+    let shop = Shop::start(json!({}));
+    let statement = "SELECT 'x;=1+1' AS \"a;b\", 'c' || chr(9) AS d, 'e;\"f' AS g, 'h' AS i";
+    let csv = shop.get("/api/sql", &[("q", statement), ("format", "csv")]).text();
+    assert_eq!(csv, "\"a;b\",d,g,i\n\"x;=1+1\",\"c\t\",\"e;\"\"f\",h\n");
+}
