@@ -229,6 +229,25 @@ paths:
           content:
             application/json: { schema: { type: object, properties: { error: { type: [object, "null"] }, expected: { type: [object, "null"] } } } }
         default: { $ref: "#/components/responses/Error" }
+  /api/traceql/rewrite:
+    get:
+      operationId: rewriteQuery
+      tags: [Search]
+      summary: Derive a search from a query
+      parameters:
+        - { $ref: "#/components/parameters/tenant" }
+        - { $ref: "#/components/parameters/search" }
+        - { $ref: "#/components/parameters/query" }
+        - { name: where, in: query, description: A JSON list of conditions that the spans must also meet., schema: { type: string } }
+        - { name: related, in: query, description: A JSON list of conditions for other spans of the same traces., schema: { type: string } }
+        - { name: function, in: query, description: A metrics function to append., schema: { type: string } }
+        - { name: above, in: query, description: A threshold for a metrics query., schema: { type: number } }
+      responses:
+        "200":
+          description: Success.
+          content:
+            application/json: { schema: { type: object, properties: { query: { type: string }, metrics: { type: [object, "null"] }, symptom: { type: [object, "null"] } } } }
+        default: { $ref: "#/components/responses/Error" }
   /api/advice:
     get:
       operationId: getAdvice
