@@ -87,6 +87,12 @@ export function open(next: Place) {
   scrollTo(0, 0);
 }
 
+/** Opens a page in place of this one, so that Back does not return here. */
+export function replace(next: Place) {
+  history.replaceState(entry(), "", print(next));
+  changed();
+}
+
 /** Zooms, selects or compares within this page. Back undoes it. */
 export function step(params: Record<string, string>) {
   history.pushState({ ...entry(), isStep: true }, "", print(change(current, params)));

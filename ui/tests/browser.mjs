@@ -910,15 +910,16 @@ test("a key that ends while the page is open: the way to log in again", async ()
 
 test("what the first page loads is within its budget", async () => {
   const sizes = [];
-  await open("/ui/", {});
+  // A new profile has nothing in its cache.
+  await open("/ready", {});
   page.on("response", (response) => {
     if (!response.url().includes("/api/")) sizes.push(response.request().sizes());
   });
-  await page.reload();
+  await page.goto(`${server}/ui/`);
   await page.locator(".change").first().waitFor();
-  assert.ok(sizes.length > 0 && sizes.length <= 4, `${sizes.length} requests`);
+  assert.ok(sizes.length > 0 && sizes.length <= 5, `${sizes.length} requests`);
   const bytes = (await Promise.all(sizes)).reduce((sum, { responseBodySize }) => sum + responseBodySize, 0);
-  assert.ok(bytes <= 60_000, `${bytes} bytes`);
+  assert.ok(bytes > 20_000 && bytes <= 65_000, `${bytes} bytes`);
 });
 
 const rules = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");

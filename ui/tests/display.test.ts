@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { float32, int64, list, struct, tableFromArrays, utf8 } from "@uwdata/flechette";
-import { isAdditive, isDuration, read } from "../app/metrics/data.ts";
+import { read } from "../app/metrics/data.ts";
 import { markdownTable, notebookCell } from "../app/parts/formats.ts";
 import { axisText, pointTime, valueMarks } from "../app/parts/timeplot.tsx";
 import { type Alert, firing, queryLink, type Rule } from "../app/rules/data.ts";
@@ -23,19 +23,25 @@ test("only none is 0 %, and only all is 100 %", () => {
   ]);
 });
 
+test("a series without a label is named nil, and its link has typed values", () => {
+  const p = { key: "p", value: { doubleValue: 0.95 } };
+  const code = { key: "span.code", value: { stringValue: "200" } };
+  const { series } = read({ series: [{ labels: [code, p] }, { labels: [p] }] }, ["span.code"]);
+  assert.deepEqual(
+    series.map(({ name, terms }) => [name, terms]),
+    [
+      ["200", [["span.code", "=", code.value]]],
+      ["nil", [["span.code", "=", null]]],
+    ],
+  );
+});
+
 test("a quantile has a round name", () => {
   const series = [0.55, 0.999].map((doubleValue) => ({ labels: [{ key: "p", value: { doubleValue } }] }));
   assert.deepEqual(
     read({ series }).series.map(({ name }) => name),
     ["p55", "p99.9"],
   );
-});
-
-test("a ratio of durations has no unit, and percentiles and ratios are not stacked", () => {
-  const p95 = "({ } | quantile_over_time(duration, .95))";
-  const mean = "({ } | sum_over_time(duration)) / ({ } | count_over_time())";
-  assert.deepEqual([p95, `${p95} / ${p95}`, mean].map(isDuration), [true, false, true]);
-  assert.deepEqual([p95, mean, '{ name = "a/b" } | rate()'].map(isAdditive), [false, false, true]);
 });
 
 test("an axis has negative marks and short labels, and a point has its seconds", () => {
@@ -86,6 +92,7 @@ test("an alert's chart marks the evaluation that fired, and incidents come first
     annotations: {},
     state: "firing",
     activeAt: "2026-01-01T11:21:00Z",
+    firedAt: "2026-01-01T11:23:00Z",
     value: "1",
     generatorURL,
   };

@@ -14,8 +14,7 @@ import {
   stateOf,
   whyOf,
 } from "../app/home/incident.ts";
-import { failureQuery } from "../app/home/side.tsx";
-import { comparisonOf, parseBox, within } from "../app/search/data.ts";
+import { comparisonOf } from "../app/search/data.ts";
 import { instanceFirst } from "../app/search/differences.tsx";
 import { range } from "../app/time.ts";
 import { parse } from "../app/url.ts";
@@ -76,25 +75,11 @@ test("Why? selects the incident's spans and keeps the healthy ones as the baseli
     const { params } = whyOf(home, { ...outage, start: 6000, end: null, ...change });
     assert.equal(params.tenant, "a");
     const shown = range(params, LATER);
-    return comparisonOf(params.q, shown, within(parseBox(params.sel), shown), params.during);
+    return comparisonOf(params.q, shown, null, params.during);
   };
-  const times = { start: "3600", end: "7200", selected_start: "6000", selected_end: "7200" };
-  assert.deepEqual(compared({}), { q: outage.query, against: '{ resource.service.name = "stock" }', ...times });
+  assert.deepEqual(compared({}), { start: "3600", end: "7200", selected_start: "6000", selected_end: "7200" });
   assert.equal(compared({ end: 6600 }).selected_end, "6600");
   assert.equal(compared({ start: 3000 }).start, "2100", "the incident began before the time range");
-  const name = 'name = "GET /{id} && \\"x\\""';
-  assert.deepEqual(compared({ query: `{ ${name} && duration > 1.5ms }` }), {
-    q: `{ ${name} && duration >= 1500us }`,
-    against: `{ ${name} }`,
-    ...times,
-  });
-  assert.deepEqual(compared({ query: SLOW_CALLS }), {
-    q: '{ name = "b" } < { duration >= 33000us }',
-    against: '{ name = "b" } < { }',
-    ...times,
-  });
-  const query = '{ name = "a" } > { name = "b" && status = error }';
-  assert.deepEqual(compared({ query }), { q: query, ...times });
   assert.equal(whyOf(home, { ...outage, start: 6000, kind: "traffic" }).params.from, "3600000");
 });
 
@@ -166,13 +151,9 @@ test("lists read a late part with a bounded number of spans", () => {
   assert.deepEqual(latestPart({ shown: minutes(0, 1), spans: 600, steps: [steps[0]] }, 60), { from: 0, to: 6000 });
 });
 
-test("an error without a message has its status code, and leads to the spans with it", () => {
+test("an error without a message has its status code", () => {
   const code = codeOf("http.status_code=503");
   assert.deepEqual([code?.text, codeOf("error.type=a=b")?.text, codeOf(null)], ["HTTP 503", "a=b", undefined]);
-  assert.equal(
-    failureQuery({ service: "a", message: "", code, spans: 1 }),
-    '{ status = error && resource.service.name = "a" && (span.http.status_code = 503 || span.http.status_code = "503") }',
-  );
 });
 
 test("a rate is divided by the time that has spans, and a zoom does not end in the future", () => {
@@ -192,7 +173,13 @@ test("a rate is divided by the time that has spans, and a zoom does not end in t
 test("the figures of a pod's incident are labelled as those of all pods", () => {
   const origin = { ...outage.origin, type: "pod", name: "s-1" } as const;
   assert.equal(figuresText({ ...outage, origin }), "Errors, all pods: 85 % (was 1 %)");
-  assert.deepEqual([origin, outage.origin].map(measuredText), ["stock, all pods", "stock GET /stock"]);
+  assert.deepEqual([{ ...outage, origin }, outage].map(measuredText), ["stock, all pods", "stock GET /stock"]);
+});
+
+test("the latency of a canary is named as its own", () => {
+  const origin = { ...outage.origin, type: "version", name: "2.0" } as const;
+  const canary: Incident = { ...outage, origin, kind: "latency", unit: "seconds", before: 0.05, after: 0.6 };
+  assert.equal(figuresText(canary), "Latency excluding callees, version 2.0: 600 ms (was 50 ms)");
 });
 
 test("of attributes that say the same, the instance comes first", () => {

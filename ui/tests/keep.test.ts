@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { searchRule } from "../app/parts/rule.ts";
 import { readViews } from "../app/parts/saved.tsx";
-import { metricsRule, sqlRule } from "../app/rules/files.ts";
+import { sqlRule } from "../app/rules/files.ts";
 
 const exprOf = (rule: string) => /expr: (.*)/.exec(rule)?.[1];
 
@@ -22,15 +22,6 @@ test("a search becomes a rule file, whatever its text", () => {
   );
   assert.match(searchRule("  { a }\n\n| count() > 1"), /expr: \|-\n {10}\{ a \}\n\n {10}\| count\(\) > 1\n {8}window/);
   assert.equal(exprOf(searchRule("{\r\n}")), String.raw`"{\r\n}"`);
-});
-
-test("a metrics query gets a threshold before its hints, unless it has one", () => {
-  assert.equal(exprOf(metricsRule("{ duration > 1s } | rate()", 1234.5)), "'{ duration > 1s } | rate() > 1230'");
-  assert.equal(
-    exprOf(metricsRule("{ } | quantile_over_time(duration, .9) with (exact=true)", 2.5e-7)),
-    "'{ } | quantile_over_time(duration, .9) > 0.00000025 with (exact=true)'",
-  );
-  assert.equal(exprOf(metricsRule("{ } | rate() < 1", 5)), "'{ } | rate() < 1'");
 });
 
 test("a statement without the column value gets it from its first number", () => {

@@ -26,6 +26,12 @@ test("Live lists spans by their end, so that a timeout is on top when it arrives
   );
 });
 
+test("Live lists both spans of a call that share an ID, as in Zipkin", () => {
+  const matches = followed();
+  for (const service of ["web", "cart"]) matches.add({ ...span(1, NOW), "resource.service.name": service }, NOW);
+  assert.equal(matches.shown(NOW).total, 2);
+});
+
 test("a replay covers the interruption, repeats nothing, and makes no spike", () => {
   const matches = followed();
   const cut = NOW + 5 * MINUTE;

@@ -3,38 +3,8 @@ import { test } from "node:test";
 import { targetOf } from "../app/ask/targets.ts";
 import { planOf, statements } from "../app/home/data.ts";
 import { charted, groupQuery, scopedPlan } from "../app/service/data.ts";
-import { withDependencies } from "../app/services/dependencies.ts";
 
 const FIGURES = { calls: 10, errors: 0, p50: 1, p95: 1, p99: 1 };
-
-test("refused calls count on the edge to their service, and other targets become nodes", () => {
-  const edges = (address: string, more = {}) => {
-    const row = { ...FIGURES, client: "web", target: `server.address=${address}`, errors: 10, ...more };
-    return withDependencies([{ ...FIGURES, client: "web", server: "api" }], [row], new Map([["ids", "api"]])).map(
-      ({ server, calls, errors, dependency }) => `${dependency?.type ?? "service"} ${server} ${errors}/${calls}`,
-    );
-  };
-  for (const address of ["api", "api:80", "api.shop.svc.cluster.local"])
-    assert.deepEqual(edges(address), ["service api 10/20"]);
-  assert.deepEqual(edges("10.0.0.1", { answered: "ids" }), ["service api 10/20"]);
-  assert.deepEqual(edges("api", { errors: 0 }), ["service api 0/10"]);
-  assert.deepEqual(edges("api.pay.example"), ["service api 0/10", "host api.pay.example 10/10"]);
-  assert.deepEqual(edges("api", { db: "redis" }), ["service api 0/10", "database api (database) 10/10"]);
-});
-
-test("servers on one host are separate nodes, with the addresses that incidents give them", () => {
-  const edges = (...servers: [string | null, string | null][]) => {
-    const rows = servers.map(([db, port]) => ({ ...FIGURES, client: "web", target: "net.peer.name=vm", db, port }));
-    return withDependencies([], rows, new Map());
-  };
-  const nodes = (...servers: Parameters<typeof edges>) => edges(...servers).map((it) => `${it.server} ${it.calls}`);
-  assert.deepEqual(nodes(["mysql", "3306"], ["mariadb", "3306"], ["mysql", null], [null, null]), ["vm 40"]);
-  assert.deepEqual(nodes(["mysql", "3306"], ["mysql", null], ["redis", "6379"]), ["vm:3306 20", "vm:6379 10"]);
-  assert.deepEqual(nodes(["mysql", null], ["redis", null]), ["vm (mysql) 10", "vm (redis) 10"]);
-  const [, broker] = edges(["redis", "6379"], ["redis", "6380"]);
-  assert.deepEqual(broker.dependency, { type: "database", name: "vm:6380" });
-  assert.match(String(broker.targets), /^\(span.net.peer.name = "vm" && \(span.server.port = 6380 /);
-});
 
 test("a target from a URL drops credentials and matches only its host", () => {
   const { name, condition } = targetOf("url.full=ann:secret@pay.example");

@@ -249,8 +249,7 @@ test("a paused list of Live survives Back, and has the exceptions of its spans",
 
 test("an exception is the reason of its span on Home, in Search and in the trace", async () => {
   await open(`/ui/?${AROUND}`);
-  // Seven of the ten other messages are listed.
-  await page.getByText("3 more with other messages").waitFor();
+  await page.getByRole("link", { name: "mail order_id=… not found 10" }).waitFor();
   await page.getByRole("link", { name: "cart KeyError: no such sku 2" }).click();
   await page.getByText("2 spans in 2 traces").waitFor();
   await page.getByRole("cell", { name: "KeyError: no such sku" }).nth(1).waitFor();
@@ -336,6 +335,7 @@ test("alerts say when they fired, lead to their service, and disappear when they
     annotations: {},
     state: "firing",
     activeAt: "2027-01-01T11:21:00Z",
+    firedAt: "2027-01-01T11:23:00Z",
     value: "1",
   };
   const rule = {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import * as sql from "../app/ask/sql.ts";
-import { attribute, quote, withTerm } from "../app/ask/traceql.ts";
+import { attribute, quote } from "../app/ask/traceql.ts";
 import { moved } from "../app/parts/columns.ts";
 import { parseOrder, sorted } from "../app/parts/table.tsx";
 import { attributesAmong, columnsOf, serviceOf } from "../app/search/columns.ts";
@@ -66,8 +66,6 @@ test("terms of TraceQL are quoted where they have to be", () => {
   assert.equal(quote('a"b\\c'), '"a\\"b\\\\c"');
   assert.equal(attribute("span", "http.route"), "span.http.route");
   assert.equal(attribute("span", "a b"), 'span."a b"');
-  assert.equal(withTerm("{ }", "a = 1"), "{ a = 1 }");
-  assert.equal(withTerm("{ a = 1 } >> { b = 2 }", "c = 3"), "{ a = 1 } >> { b = 2 && c = 3 }");
 });
 
 test("tokens are the whole query", () => {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { aroundAlert, filledRange, merged, slidingRanges, withoutThresholds } from "../app/metrics/alert.ts";
+import { aroundAlert, filledRange, merged, slidingRanges } from "../app/metrics/alert.ts";
 import { coloursOf, keysOf } from "../app/metrics/colours.ts";
 import type { Answer } from "../app/metrics/data.ts";
 import { asQuery, traceqlOf } from "../app/search/text.ts";
@@ -36,6 +36,8 @@ test("any key=value pairs become conditions", () => {
     assert.equal(query, '{ status = error && resource.service.name = "payments" }');
   }
   for (const [typed, condition] of [
+    ["checkout duration>1s", 'contains("checkout") && duration > 1s'],
+    ["no stock service=a or kind=client", 'contains("no stock") && (resource.service.name = "a" || kind = client)'],
     ["currency=CHF", '.currency = "CHF"'],
     ["currency != CHF items>3 duration<=1.5s", '.currency != "CHF" && .items > 3 && duration <= 1.5s'],
     ["name=GET /cart kind=SERVER", 'name = "GET /cart" && kind = server'],
@@ -84,16 +86,6 @@ test("a series has one colour on all charts, and the top series of each chart ha
   assert.equal(new Set(keysOf([{ labels: [["p", "0.5"]] }, { labels: [["p", "0.9"]] }])).size, 2);
 });
 
-test("the thresholds are the comparisons at the end of a query", () => {
-  const cases: [string, string, number[]][] = [
-    ["{ } | rate() > 0.05\nwith (exact=true)", "{ } | rate()\nwith (exact=true)", [0.05]],
-    ["{ } | max_over_time(duration) >= 500ms // slow", "{ } | max_over_time(duration)", [0.5]],
-    ["({ } | rate()) * 100 > 1 < 5", "({ } | rate()) * 100", [1, 5]],
-    ["{ duration > 1s } | rate()", "{ duration > 1s } | rate()", []],
-  ];
-  for (const [query, bare, thresholds] of cases) assert.deepEqual(withoutThresholds(query), { bare, thresholds });
-});
-
 test("an alert's chart goes on after the alert, with a sliding window", () => {
   const minute = 60_000;
   const link = { q: "{ } | rate() with (align_to_end=true)", step: "5m", whole: "1", to: String(60 * minute) };
@@ -112,6 +104,7 @@ test("an alert's chart goes on after the alert, with a sliding window", () => {
     series: Object.entries(all).map(([name, values]) => ({
       name,
       labels: [["service", name]],
+      terms: [],
       values: Float64Array.from(values),
       exemplars: [],
     })),
@@ -124,7 +117,7 @@ test("an alert's chart leaves out the time without values, but never the alert",
   const range = { from: 0, to: 100 };
   const answer = (values: number[]): Answer => ({
     times: [10, 50, 60],
-    series: [{ labels: [], name: "", values: Float64Array.from(values), exemplars: [] }],
+    series: [{ labels: [], terms: [], name: "", values: Float64Array.from(values), exemplars: [] }],
     partial: "",
     buckets: null,
   });

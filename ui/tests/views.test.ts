@@ -1,10 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { tableFromArrays, tableToIPC } from "@uwdata/flechette";
-import { searchOf } from "../app/ask/traceql.ts";
 import { around, boxes, merged, ofWays } from "../app/flame/tree.ts";
 import { exporter, reached } from "../app/home/welcome.tsx";
-import { isDuration, mean, read } from "../app/metrics/data.ts";
+import { mean, read } from "../app/metrics/data.ts";
 import { isMetrics, placeOf } from "../app/parts/goto.tsx";
 import { bytes, shareOf } from "../app/parts/progress.tsx";
 import { valueMarks } from "../app/parts/timeplot.tsx";
@@ -224,7 +223,6 @@ test("series have a value for each time, and their interval beside them", () => 
   });
   assert.deepEqual(histogram.buckets, [1, 2, 4]);
   assert.equal(stepOf({ from: 0, to: 3_600_000 }), 30);
-  assert.ok(isDuration("{ } | quantile_over_time(duration, .9)") && !isDuration("{ } | avg_over_time(span.n)"));
 });
 
 test("marks of an axis are round", () => {
@@ -277,7 +275,10 @@ test("what is typed into the bar leads to the page for it", () => {
     "search",
   ]);
   assert.ok(!isMetrics("{ a } || { b }") && !isMetrics("{ } | count() > 2"));
-  assert.equal(searchOf("{ a } >> { b || c } | rate() by (name)"), "{ a } >> { b || c }");
+  const id = "0af7651916cd43dd8448eb211c80319c";
+  for (const text of [`trace_id=${id}`, `"traceId": "${id}",`, `traceparent: 00-${id}-b7ad6b7169203331-01`]) {
+    assert.equal(placeOf(text, from).trace, id, text);
+  }
 });
 
 test("the addresses for spans are those of the server, with TLS or without", () => {
@@ -297,14 +298,12 @@ test("a selection is the same after it was printed", () => {
 test("a selection is compared with the other matches, also with those of another time", () => {
   const [query, range] = ["{ a }", { from: 10_000, to: 90_000 }];
   const common = { start: "10", end: "90" };
-  assert.deepEqual(comparisonOf(query, range, null), { q: query, ...common });
+  assert.deepEqual(comparisonOf(query, range, null), common);
   assert.deepEqual(comparisonOf(query, range, { ...range, shortest: 0, longest: LONGEST, isError: true }), {
-    q: "{ a && status = error }",
     against: query,
     ...common,
   });
   assert.deepEqual(comparisonOf(query, range, { from: 50_000, to: 70_000, shortest: 2e6, longest: 5e6 }), {
-    q: "{ a && duration >= 2000us && duration < 5000us }",
     against: query,
     ...common,
     selected_start: "50",

@@ -49,17 +49,18 @@ const LOGGED_ERROR = 17;
 export const MESSAGE_MAX = 200;
 
 /**
- * SQL for the event that explains each of the spans that meet `condition`: its last exception, or else its last logged
- * error. The columns are `trace_id`, `span_id`, `exception_type`, `exception_message` and `log_body`.
+ * SQL for the event that explains each of the spans that meet `condition`: its most severe exception, or else its
+ * most severe logged error, and of several the last. The columns are `trace_id`, `span_id`, `exception_type`, `exception_message` and `log_body`.
  */
 export function explainingEvents(condition: string): string {
+  const severity = "try_cast(attr('log.severity_number') AS BIGINT)";
   const isException = "coalesce(attr('exception.type'), attr('exception.message')) IS NOT NULL";
   return `SELECT trace_id, span_id, exception_type, exception_message, log_body FROM (
-    SELECT *, row_number() OVER (PARTITION BY trace_id, span_id ORDER BY is_exception DESC, time DESC) AS nth FROM (
-      SELECT trace_id, span_id, time, ${isException} AS is_exception, attr('exception.type') AS exception_type,
+    SELECT *, row_number() OVER (PARTITION BY trace_id, span_id ORDER BY is_exception DESC, severity DESC, time DESC) AS nth FROM (
+      SELECT trace_id, span_id, time, coalesce(${severity}, ${LOGGED_ERROR}) AS severity, ${isException} AS is_exception, attr('exception.type') AS exception_type,
         attr('exception.message') AS exception_message,
         CASE WHEN NOT (${isException}) THEN attr('log.body') END AS log_body
-      FROM events WHERE ${condition} AND (${isException} OR try_cast(attr('log.severity_number') AS BIGINT) >= ${LOGGED_ERROR})))
+      FROM events WHERE ${condition} AND (${isException} OR ${severity} >= ${LOGGED_ERROR})))
     WHERE nth = 1`;
 }
 

@@ -15,30 +15,13 @@ function attributeValue(key: string): string {
 /** SQL for the target as `key=value`, or null if the span names none. */
 export const TARGET = `coalesce(${KEYS.map((key) => `${text(`${key}=`)} || ${attributeValue(key)}`).join(", ")})`;
 
-/** SQL for the database system, or null if the span is not a database call. */
-export const DATABASE = `coalesce(${DATABASE_KEYS.map(attributeValue).join(", ")})`;
-
 /** SQL for the port, or null if no attribute has it. */
 export const PORT = `coalesce(${PORT_KEYS.map(attributeValue).join(", ")})`;
 
-/** TraceQL for the calls with these values of {@link PORT} and {@link DATABASE}. Null is an empty string. */
-export function endpointCondition(port: string, system: string): string {
-  const condition = (keys: string[], value: string) => {
-    if (value === "") return keys.map((key) => `span.${key} = nil`).join(" && ");
-    // Zipkin sends numbers as text.
-    const literals = /^\d{1,5}$/.test(value) ? [value, quote(value)] : [quote(value)];
-    return `(${keys.flatMap((key) => literals.map((literal) => `span.${key} = ${literal}`)).join(" || ")})`;
-  };
-  return condition(PORT_KEYS, port) + (port ? "" : ` && ${condition(DATABASE_KEYS, system)}`);
-}
-
-/** Reads a value of {@link TARGET}. `condition` is the TraceQL that selects calls to it. An empty key means any. */
+/** Reads a value of {@link TARGET}. `condition` is the TraceQL that selects calls to it. */
 export function targetOf(cell: string): { name: string; condition: string } {
   const [key] = cell.split("=", 1);
   const value = cell.slice(key.length + 1);
-  if (key === "") {
-    return { name: value, condition: `(${KEYS.map((any) => targetOf(`${any}=${value}`).condition).join(" || ")})` };
-  }
   if (!URL_KEYS.includes(key)) return { name: value, condition: `span.${key} = ${quote(value)}` };
   // A URL can contain credentials.
   const name = value.slice(value.lastIndexOf("@") + 1);

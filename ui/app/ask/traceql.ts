@@ -38,20 +38,6 @@ export function attribute(scope: string, key: string): string {
   return `${scope}.${PLAIN.test(key) ? key : quote(key)}`;
 }
 
-/** The query with one more term in its last braces: `{ a } >> { b && term }`. */
-export function withTerm(query: string, term: string): string {
-  const end = query.lastIndexOf("}");
-  if (end < 0) return `{ ${term} }`;
-  const before = query.slice(0, end).trimEnd();
-  return `${before}${before.endsWith("{") ? " " : " && "}${term} ${query.slice(end)}`;
-}
-
-/** The search in a metrics query: what stands before `| rate()` and the like. */
-export function searchOf(query: string): string {
-  const end = /\}\s*\|(?!\|)/.exec(query);
-  return end ? query.slice(0, end.index + 1) : query;
-}
-
 /** Matches a value whose type is unknown, because SQL's `attr()` returned it as a string. */
 export function equalsUntyped(field: string, value: string): string {
   const asString = `${field} = ${quote(value)}`;

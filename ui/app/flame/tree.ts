@@ -16,7 +16,7 @@ export interface Node {
   total: number;
   /** Summed time in which no child runs. */
   self: number;
-  /** The largest self time of one span. Known only for a single trace. */
+  /** The largest time of one span on the critical path. Known only for a single trace. */
   longest: number;
   /** Time on the critical path. */
   path: number;
@@ -84,7 +84,7 @@ export function merged(spans: Spans, tree: Tree, targets = new Map<number, strin
     node.spans++;
     node.total += spans.duration[span];
     node.self += spans.self[span];
-    node.longest = Math.max(node.longest, spans.self[span]);
+    node.longest = Math.max(node.longest, spans.path[span]);
     node.path += spans.path[span];
     if (spans.status[span] === 2) node.errors++;
   }

@@ -31,6 +31,9 @@ export interface Totals {
   p50: number;
   p95: number;
   p99: number;
+  /** Only for a version or a pod: the time of its requests, and their rate in that time. */
+  seen?: Range;
+  perSecond?: number;
 }
 
 export interface Service extends Totals {
@@ -105,7 +108,7 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
   const range = isExact ? shown : wholeSteps(shown, MINUTE_MS);
   const stepMs = Math.max(stepOf(range, points) * 1000, isExact ? 0 : MINUTE_MS);
   const { from, to } = wholeSteps(range, stepMs);
-  // A step that is still filling would look like a drop.
+  // Unlike a metrics query, SQL also returns the step that is still filling. It would look like a drop.
   const arrived = now - ARRIVAL_MS;
   const grid = { from, to: Math.min(to, Math.max(from + stepMs, arrived - (arrived % stepMs))) };
   return {
@@ -141,11 +144,17 @@ export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [num
 export function servicesStatement(plan: Plan): string {
   if (!plan.isExact) return fromRollups(plan, false);
   const { key, alias, where } = grouping(plan);
-  return `SELECT ${key} AS ${alias}, ${COUNTS}, ${percentiles(SKETCH)}\nFROM ${entries(plan)}${where} GROUP BY 1`;
+  const lifetime = plan.scope && FALLBACKS.has(plan.scope.by) ? LIFETIME : "";
+  return `SELECT ${key} AS ${alias}, ${COUNTS}, ${percentiles(SKETCH)}${lifetime}\nFROM ${entries(plan)}${where} GROUP BY 1`;
 }
 
 const SKETCH = sketchOf("duration_nanos");
 const COUNTS = `${weighted()} AS calls, ${weighted("status = 'error'")} AS errors`;
+
+const LIVED = "date_part('epoch', max(start_time)) - date_part('epoch', min(start_time))";
+/** A version or a pod lives for only a part of the time. Its first request starts that time, and a burst has no rate. */
+const LIFETIME = `, min(start_time) AS first_seen, max(start_time) AS last_seen,
+  CASE WHEN ${LIVED} >= 5 THEN (sum(weight) - avg(weight)) / (${LIVED}) END AS per_second`;
 
 function percentiles(sketch: string): string {
   return [50, 95, 99].map((share) => `sketch_percentile(${sketch}, ${share / 100}) AS p${share}_nanos`).join(", ");
@@ -202,6 +211,8 @@ export function totalsOf(row: Row): Totals {
     p50: Number(row.p50_nanos),
     p95: Number(row.p95_nanos),
     p99: Number(row.p99_nanos),
+    seen: row.first_seen ? { from: Number(row.first_seen), to: Number(row.last_seen) } : undefined,
+    perSecond: Number(row.per_second) || undefined,
   };
 }
 

@@ -2,7 +2,7 @@
 
 import type { Difference, Incident, Origin } from "../ask/analysis.ts";
 import { quote } from "../ask/traceql.ts";
-import { ALL_SELECTED, LONGEST, printBox } from "../search/data.ts";
+import { ALL_SELECTED, LONGEST } from "../search/data.ts";
 import { clock, count, duration, percent, period, type Range, range } from "../time.ts";
 import { go, type Place } from "../url.ts";
 import { number, rate } from "./names.ts";
@@ -39,19 +39,21 @@ export function originText(origin: Origin): [string, string] {
   ];
 }
 
-/** Such as `all pods`, if the origin is a part of a service. An incident's figures cover the other parts too. */
-function extentOf({ type = "service" }: Origin): string {
-  return ["pod", "version", "node", "zone"].includes(type) ? `all ${type}s` : "";
+/** If the origin is a part of a service, says what the figures cover. A latency is that of the slow calls alone. */
+function extentOf({ origin: { type = "service", name }, kind }: Incident): string {
+  if (!["pod", "version", "node", "zone"].includes(type)) return "";
+  return kind === "latency" ? `${type} ${name}` : `all ${type}s`;
 }
 
-/** Names the spans that an incident's figures and series measure. */
-export function measuredText(origin: Origin): string {
-  const extent = extentOf(origin);
+/** Names the spans that an incident's figures measure. */
+export function measuredText(incident: Incident): string {
+  const { origin } = incident;
+  const extent = extentOf(incident);
   return extent ? [origin.service, extent].filter(Boolean).join(", ") : originText(origin).join(" ");
 }
 
 /** The server's query for time that is lost between a caller and the origin. */
-const SLOW_PARENT = /^\{ (duration >= \w+) \} > (\{ .* \})$/;
+const SLOW_PARENT = /^\{ duration >= \w+ \} > /;
 
 /** The name of what an incident measures. The origin's own spans can look healthy if only its callers see the fault. */
 function measureName({ kind, unit, origin, query }: Incident): string {
@@ -66,7 +68,7 @@ function measureName({ kind, unit, origin, query }: Incident): string {
 export function figuresText(incident: Incident): string {
   const { kind, unit, before, after } = incident;
   const show = UNITS[unit];
-  const name = [measureName(incident), extentOf(incident.origin)].filter(Boolean).join(", ");
+  const name = [measureName(incident), extentOf(incident)].filter(Boolean).join(", ");
   const now = kind === "traffic" && after === 0 ? "No spans" : `${name}: ${show(after)}`;
   return `${now} (was ${show(before)})`;
 }
@@ -134,9 +136,6 @@ export function differenceText({ key, value }: Pick<Difference, "key" | "value">
 
 /** The minimum healthy time that "Why?" shows before an incident. */
 const BASELINE_MS = 15 * 60_000;
-/** A single span filter whose last condition is the symptom. The server generates these queries. */
-const SYMPTOM = /^\{ ((?:[^"{}]|"(?:[^"\\]|\\.)*")*) && (?:status = error|duration >=? ([\d.]+)(ns|us|µs|ms|s)) \}$/;
-const NANOS: Record<string, number> = { ns: 1, us: 1e3, µs: 1e3, ms: 1e6, s: 1e9 };
 
 /** The search that compares an incident's spans with the healthy ones before and during it. */
 export function whyOf(place: Place, { kind, query, start, end }: Incident): Place {
@@ -147,21 +146,7 @@ export function whyOf(place: Place, { kind, query, start, end }: Incident): Plac
     go(place, "search", { ...params, ...(isShort && { from: String(earliest) }) });
   // Missing spans cannot be compared. Their rate over the full range shows the change.
   if (kind === "traffic") return search({ q: query, as: "series", by: "name" });
-  // The delay is in the callers' spans, so plot those.
-  const [, slow, callee] = SLOW_PARENT.exec(query) ?? [];
-  const [, filter, threshold, unit] = SYMPTOM.exec(callee ? `{ true && ${slow} }` : query) ?? [];
-  if (!filter) {
-    // A box in the plot cannot express other structural queries. As spans, one loop of calls would fill the table.
-    return search({
-      q: query,
-      sel: ALL_SELECTED,
-      during: `${from},${to}`,
-      ...(kind === "repeated_calls" && { as: "traces" }),
-    });
-  }
-  const shortest = unit ? Number(threshold) * NANOS[unit] : 0;
-  return search({
-    q: callee ? `${callee} < { }` : `{ ${filter} }`,
-    sel: printBox({ from, to, shortest, longest: LONGEST, isError: !unit }),
-  });
+  // As spans, one loop of calls would fill the table.
+  const as = kind === "repeated_calls" ? "traces" : "";
+  return search({ q: query, why: "1", sel: ALL_SELECTED, during: `${from},${to}`, as });
 }

@@ -2,8 +2,10 @@
 // all spans of its time, so the caller bounds that time.
 
 import { type Row, sql } from "../ask/api.ts";
-import { CODE, type Code, codeOf, explainingEvents } from "../ask/errors.ts";
+import { CODE, codeOf, eventText, explainingEvents } from "../ask/errors.ts";
+import type { Term } from "../ask/rewrite.ts";
 import { text, time, weighted, within } from "../ask/sql.ts";
+import { equalsUntyped } from "../ask/traceql.ts";
 import type { Range } from "../time.ts";
 import { isVague } from "./names.ts";
 
@@ -67,13 +69,40 @@ export async function slowest({ from, to }: Range, signal: AbortSignal): Promise
   return traces;
 }
 
+/** A span above a failed one only propagates its error. */
+export const ORIGINS = "{ status = error } !<< { status = error }";
+
+/** The columns that say why a span failed, with their fields. */
+const REASONS = {
+  message: "statusMessage",
+  exception_type: "event.exception.type",
+  exception_message: "event.exception.message",
+  log_body: "event.log.body",
+};
+
 export interface Failure {
   service: string;
-  message: string;
-  /** For spans without a message: a row of {@link explainingEvents}, or else a status code. */
-  event?: Row;
-  code?: Code;
+  /** Has `…` where the messages of its spans differ in their ids. */
+  reason: string;
+  /** Selects its spans from {@link ORIGINS}. */
+  terms: Term[];
   spans: number;
+}
+
+function failureOf(row: Row): Failure {
+  const service = String(row.service);
+  const terms: Term[] = [["resource.service.name", "=", service || null]];
+  const texts: Row = {};
+  for (const [column, field] of Object.entries(REASONS)) {
+    const only = row[`only_${column}`];
+    if (typeof row[column] !== "string") continue;
+    terms.push(only === null ? [field, "like", row[column]] : [field, "=", only]);
+    texts[column] = only ?? row[column].replaceAll("{*}", "…");
+  }
+  const code = codeOf(row.code);
+  if (code) terms.push(equalsUntyped(`span.${code.key}`, code.value));
+  const reason = String(texts.message || eventText(texts) || code?.text || "(no message)");
+  return { service, reason, terms, spans: Number(row.spans) };
 }
 
 export interface Failures {
@@ -82,36 +111,35 @@ export interface Failures {
   others: number;
 }
 
-/** Returns the errors by service and message, most frequent first. A span above a failed one only propagates it. */
+/** Returns the errors by service and by their message without its ids, the most frequent first. */
 export async function errors({ from, to }: Range, signal: AbortSignal): Promise<Failures> {
   const inRange = `start_time >= ${time(from)} AND start_time < ${time(to)}`;
   const failed = `(SELECT trace_id, span_id, weight, ${SERVICE}, coalesce(status_message, '') AS message,
       CASE WHEN coalesce(status_message, '') = '' THEN ${CODE} END AS code
-    FROM traceql('{ status = error } !<< { status = error }', ${within({ from, to })}) WHERE ${inRange}) failed`;
-  const grouped = (columns: string, source: string) =>
-    sql(
-      `SELECT *, sum(spans) OVER () AS total FROM (SELECT service, message, ${columns}, ${weighted()} AS spans FROM ${source} GROUP BY ALL)
-       ORDER BY spans DESC, 1, 2, 3 LIMIT ${LISTED}`,
+    FROM traceql(${text(ORIGINS)}, ${within({ from, to })}) WHERE ${inRange}) failed`;
+  const grouped = (columns: string[], code: string, source: string) => {
+    const keys = columns.map((it) => `without_ids(${it}) AS ${it}`);
+    const singles = columns.map((it) => `CASE WHEN min(${it}) = max(${it}) THEN min(${it}) END AS only_${it}`);
+    const positions = [1, 2, ...columns.map((_, at) => at + 3)];
+    return sql(
+      `SELECT *, sum(spans) OVER () AS total FROM (
+         SELECT service, ${code} AS code, ${keys}, ${singles}, ${weighted()} AS spans FROM ${source} GROUP BY ${positions})
+       ORDER BY spans DESC, ${positions} LIMIT ${LISTED}`,
       signal,
     );
-  let rows = await grouped("code", failed);
+  };
+  let rows = await grouped(["message"], "code", failed);
   // Events are read only if they can change the list: they only divide the rows without a message.
   if (rows.some(({ message }) => message === "")) {
     rows = await grouped(
-      `exception_type, exception_message, log_body,
-       CASE WHEN coalesce(exception_type, exception_message, log_body) IS NULL THEN code END AS code`,
+      Object.keys(REASONS),
+      "CASE WHEN coalesce(exception_type, exception_message, log_body) IS NULL THEN code END",
       `${failed} LEFT JOIN (${explainingEvents(inRange)}) event
        ON failed.trace_id = event.trace_id AND failed.span_id = event.span_id AND message = ''`,
     );
   }
   return {
-    rows: rows.map((row) => ({
-      service: String(row.service),
-      message: String(row.message),
-      event: row,
-      code: codeOf(row.code),
-      spans: Number(row.spans),
-    })),
+    rows: rows.map(failureOf),
     others: rows.reduce((rest, { spans }) => rest - Number(spans), Number(rows[0]?.total ?? 0)),
   };
 }

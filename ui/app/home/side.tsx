@@ -1,14 +1,13 @@
 // Beside the services: the slowest traces, what errors say, and questions to begin with.
 
 import type { ComponentChildren } from "preact";
-import { eventText } from "../ask/errors.ts";
-import { equalsUntyped, quote } from "../ask/traceql.ts";
+import { searchWith } from "../ask/rewrite.ts";
 import { Name } from "../parts/name.tsx";
 import { usePlace } from "../place.ts";
 import { settings } from "../settings.ts";
 import { clock, count, duration } from "../time.ts";
 import { go, print } from "../url.ts";
-import type { Failure, Failures, SlowTrace } from "./lists.ts";
+import { type Failures, ORIGINS, type SlowTrace } from "./lists.ts";
 import { plainMessage } from "./names.ts";
 
 /** `time` names the time of a list if that is only a part of the page's time. */
@@ -44,32 +43,18 @@ export function Slowest({ traces, time, utc }: { traces: SlowTrace[]; time?: str
   );
 }
 
-/** The search for the spans of a row of errors. */
-export function failureQuery({ service, message, event = {}, code }: Failure): string {
-  const terms = ["status = error", `resource.service.name = ${quote(service)}`];
-  if (message) terms.push(`statusMessage = ${quote(message)}`);
-  for (const key of ["exception.type", "exception.message", "log.body"]) {
-    const value = event[key.replace(".", "_")];
-    if (value) terms.push(`event.${key} = ${quote(String(value))}`);
-  }
-  if (code) terms.push(equalsUntyped(`span.${code.key}`, code.value));
-  return `{ ${terms.join(" && ")} }`;
-}
-
 export function Errors({ failed, time }: { failed?: Failures; time?: string }) {
   const place = usePlace();
   const rows = failed?.rows;
-  const textOf = ({ message, event = {}, code }: Failure) =>
-    message || eventText(event) || code?.text || "(no message)";
   return (
     <Side title="Errors" time={time}>
       {rows?.length === 0 && <p class="quiet">No errors in this time range.</p>}
       <ul>
         {rows?.map((row) => (
-          <li key={failureQuery(row)}>
-            <a href={print(go(place, "search", { q: failureQuery(row) }))} title={textOf(row).slice(0, 2000)}>
+          <li key={JSON.stringify(row.terms)}>
+            <a href={print(searchWith(place, ORIGINS, row.terms))} title={row.reason.slice(0, 2000)}>
               <span class="what three-lines">
-                <b>{row.service}</b> <span class="soft">{plainMessage(textOf(row)).slice(0, 300)}</span>
+                <b>{row.service}</b> <span class="soft">{plainMessage(row.reason).slice(0, 300)}</span>
               </span>
               <span>{count(row.spans)}</span>
             </a>
@@ -77,7 +62,7 @@ export function Errors({ failed, time }: { failed?: Failures; time?: string }) {
         ))}
       </ul>
       {failed && failed.others > 0 && (
-        <a class="link" href={print(go(place, "search", { q: "{ status = error } !<< { status = error }" }))}>
+        <a class="link" href={print(go(place, "search", { q: ORIGINS }))}>
           {count(failed.others)} more with other messages: show all errors
         </a>
       )}

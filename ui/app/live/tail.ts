@@ -76,7 +76,8 @@ export class Matches {
   }
 
   add(span: Row, now: number) {
-    const key = `${spanKey(span)}${span.start_time}`;
+    // In Zipkin, a client and a server span may share their ID.
+    const key = [spanKey(span), span.start_time, span.duration_nanos, span["resource.service.name"], span.name].join();
     const end = Number(span.start_time) + Number(span.duration_nanos) / 1e6;
     if (this.rows.has(key)) this.rows.set(key, { key, span, end });
     if (this.seen.has(key) || this.seenBefore.has(key) || (this.skippedUntil > 0 && end <= this.skippedUntil)) return;

@@ -1,29 +1,16 @@
 // The chart of a query with a threshold, such as an alert's. The threshold removes all values that do not pass it, so
 // the query runs again without it.
 
+import { type Outline, rewrite } from "../ask/rewrite.ts";
 import { ARRIVAL_MS, type Range } from "../time.ts";
 import { type Answer, query as ask, type Series } from "./data.ts";
 
-const HINTS = /(\s*\bwith\s*\([^()]*\))*\s*$/;
-const THRESHOLD = /[<>]=?\s*(-?\d*\.?\d+(?:e[+-]?\d+)?)(ns|us|µs|ms|s|m|h)?\s*(?:\/\/[^\n]*)?$/;
-const SECONDS: Record<string, number> = { ns: 1e-9, us: 1e-6, µs: 1e-6, ms: 1e-3, s: 1, m: 60, h: 3600 };
+const SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600 };
 
 /** An alert's chart goes on for this many windows after the alert, and is finer for as many before it. */
 const WINDOWS_AROUND = 3;
 /** The points per window there. The first number that gives whole seconds counts. */
 const POINTS_PER_WINDOW = [5, 4, 3, 2, 1];
-
-/** Splits the comparisons off the end of a metrics query. Durations become seconds. */
-export function withoutThresholds(query: string): { bare: string; thresholds: number[] } {
-  const hints = HINTS.exec(query)?.[0] ?? "";
-  let body = query.slice(0, query.length - hints.length);
-  const thresholds: number[] = [];
-  for (let found = THRESHOLD.exec(body); found; found = THRESHOLD.exec(body)) {
-    thresholds.unshift(Number(found[1]) * (SECONDS[found[2]] ?? 1));
-    body = body.slice(0, found.index).trimEnd();
-  }
-  return { bare: body + hints, thresholds };
-}
 
 /** Returns the window of a rule in milliseconds, if the query and the step are those of an alert's link. */
 export function windowOf(query: string, step: string): number | undefined {
@@ -88,6 +75,9 @@ export function filledRange(range: Range, { times, series }: Answer, alert: numb
 }
 
 export interface Chart extends Answer {
+  /** The search for the spans that the query counts. */
+  search: string;
+  outline: Outline | null;
   /** The time axis of an alert's chart. */
   shown?: Range;
   thresholds: number[];
@@ -104,13 +94,14 @@ export async function chartOf(
   exemplars: number,
   signal: AbortSignal,
 ): Promise<Chart> {
-  const { bare, thresholds } = withoutThresholds(query);
+  const { query: search, metrics: outline } = await rewrite(query, {}, signal);
+  const { by = [], thresholds = [], withoutThresholds: bare = query } = outline ?? {};
   const window = alert ? windowOf(query, step) : undefined;
   const [main = range, ...shifted] = window ? slidingRanges(range, alert, window) : [];
   const ranges = thresholds.length > 0 ? [main, ...shifted] : shifted;
   // Without its threshold, a query may exceed a limit. The values that pass are shown all the same.
-  const asked = Promise.allSettled(ranges.map((range) => ask(bare, range, step, 0, signal)));
-  const passing = await ask(query, main, step, exemplars, signal);
+  const asked = Promise.allSettled(ranges.map((range) => ask(bare, by, range, step, 0, signal)));
+  const passing = await ask(query, by, main, step, exemplars, signal);
   const others = (await asked).flatMap((answer) => (answer.status === "fulfilled" ? [answer.value] : []));
   signal.throwIfAborted();
   const hasAny = passing.series.length > 0;
@@ -122,5 +113,5 @@ export async function chartOf(
   ];
   const answer = others.length === 0 ? passing : merged(hasAny ? [passing, ...others] : others);
   const shown = window ? filledRange(range, answer, alert, window) : undefined;
-  return { ...answer, shown, thresholds, note: notes.filter(Boolean).join(" ") };
+  return { ...answer, search, outline, shown, thresholds, note: notes.filter(Boolean).join(" ") };
 }

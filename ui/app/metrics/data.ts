@@ -3,6 +3,7 @@
 import { seconds } from "../ask/analysis.ts";
 import { json } from "../ask/api.ts";
 import { type AnyValue, type KeyValue, valueText } from "../ask/otlp.ts";
+import type { Term } from "../ask/rewrite.ts";
 import type { Range } from "../time.ts";
 
 /** A span that stands for its series. */
@@ -16,6 +17,8 @@ export interface Exemplar {
 export interface Series {
   /** Label and value as text. */
   labels: [string, string][];
+  /** The conditions that its labels put on spans. */
+  terms: Term[];
   /** The values of the labels that differ between the series. */
   name: string;
   /** A value for each time; NaN where there is none. */
@@ -50,19 +53,21 @@ interface Sent {
 
 export async function query(
   text: string,
+  by: string[],
   range: Range,
   step: string,
   exemplars: number,
   signal: AbortSignal,
 ): Promise<Answer> {
   const parameters = new URLSearchParams({ q: text, ...seconds(range), step, exemplars: String(exemplars) });
-  return read(await json<Sent>(`/api/metrics/query_range?${parameters}`, signal));
+  return read(await json<Sent>(`/api/metrics/query_range?${parameters}`, signal), by);
 }
 
 const BOUND = "__bound";
 const BUCKET = "__bucket";
 
-export function read({ series: sent = [], status, message }: Sent): Answer {
+/** `by` are the fields that the query groups by. */
+export function read({ series: sent = [], status, message }: Sent, by: string[] = []): Answer {
   const times = [...new Set(sent.flatMap(({ samples = [] }) => samples.map((sample) => Number(sample.timestampMs))))];
   times.sort((a, b) => a - b);
   const placeOf = new Map(times.map((time, at) => [time, at]));
@@ -78,8 +83,11 @@ export function read({ series: sent = [], status, message }: Sent): Answer {
       bounds.push([key, valueText(bound.value), values]);
       continue;
     }
+    const absent = by.filter((field) => !own.some(({ key }) => key === field));
+    const whole: KeyValue[] = [...own, ...absent.map((key) => ({ key }))];
     all.set(key, {
-      labels: own.map(({ key, value }) => [key, labelText(value)]),
+      labels: whole.map(({ key, value }) => [key, labelText(value)]),
+      terms: whole.filter(({ key }) => by.includes(key)).map(termOf),
       name: "",
       values,
       exemplars: exemplars.flatMap(({ labels = [], value = 0, timestampMs }) => {
@@ -105,6 +113,11 @@ export function read({ series: sent = [], status, message }: Sent): Answer {
     warning: message,
     buckets: areBuckets ? series.map(bucketOf) : null,
   };
+}
+
+/** The API leaves out the labels that are nil. If that would be all, the first has the text "nil". */
+function termOf({ key, value }: KeyValue): Term {
+  return [key, "=", value && value.stringValue !== "nil" ? value : null];
 }
 
 function labelText(value: AnyValue | undefined): string {
@@ -134,18 +147,4 @@ export function withoutGaps(values: Float64Array): Float64Array {
 export function mean(values: Float64Array): number {
   const all = withoutGaps(values);
   return all.length > 0 ? all.reduce((sum, value) => sum + value, 0) / all.length : 0;
-}
-
-const OF_DURATIONS = /_over_time\s*\(\s*(span:duration|trace:duration|duration|traceDuration|event:timeSinceStart)\b/;
-const DIVISION = /\)\s*\/(?=[\s(]*\{)/;
-
-/** Whether the values of a query are seconds. A ratio of durations is a plain number. */
-export function isDuration(query: string): boolean {
-  const [dividend, ...divisors] = query.split(DIVISION);
-  return OF_DURATIONS.test(dividend) && !divisors.some((divisor) => OF_DURATIONS.test(divisor));
-}
-
-/** Whether the sum of a query's series means anything. That of percentiles, means or ratios does not. */
-export function isAdditive(query: string): boolean {
-  return !/\b(quantile|avg|min|max)_over_time\b/.test(query) && !DIVISION.test(query);
 }

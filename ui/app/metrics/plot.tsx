@@ -1,8 +1,8 @@
 // One metrics query: its plot, and its series as a table.
 
 import { useLayoutEffect, useState } from "preact/hooks";
+import { rewrite, searchWith } from "../ask/rewrite.ts";
 import { text, within } from "../ask/sql.ts";
-import { attribute, quote, searchOf, withTerm } from "../ask/traceql.ts";
 import { LoadStatus, marked as markedLoad, useLoad } from "../parts/load.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
@@ -14,10 +14,10 @@ import { LONGEST, printBox } from "../search/data.ts";
 import { Nothing } from "../search/nothing.tsx";
 import { keepResult } from "../search/result.ts";
 import { count, duration, type Range, stepOf } from "../time.ts";
-import { change, go, type Place, print } from "../url.ts";
+import { go, type Place, print } from "../url.ts";
 import { chartOf } from "./alert.ts";
 import { keysOf } from "./colours.ts";
-import { type Exemplar, isAdditive, isDuration, mean, type Series, withoutGaps } from "./data.ts";
+import { type Exemplar, mean, type Series, withoutGaps } from "./data.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
@@ -53,11 +53,7 @@ export function MetricsPlot(props: Props) {
   const [marked, mark] = useState(-1);
   const every = step || `${Math.max(stepOf(range), Math.min(STEP_SECONDS_MIN, stepOf(range, STEPS_MIN)))}s`;
   const load = useLoad(
-    async (signal) => {
-      const chart = await chartOf(query, range, every, alert, EXEMPLARS, signal);
-      // An outdated chart keeps the unit and the links of its own query.
-      return { ...chart, query };
-    },
+    (signal) => chartOf(query, range, every, alert, EXEMPLARS, signal),
     [query, range, every, alert],
   );
   const answer = load.data;
@@ -72,9 +68,9 @@ export function MetricsPlot(props: Props) {
   }));
   if (series.length === 0 && load.isRunning) return <p class="notice quiet">Loading…</p>;
   if (series.length === 0) return <Nothing query={query} range={range} utc={utc} />;
-  const isTime = isDuration(answer.query);
+  const isTime = answer.outline?.isDuration;
   const show = (value: number) => (isTime ? duration(value * 1e9) : plain(value));
-  const isStacked = style === "areas" && isAdditive(answer.query);
+  const isStacked = style === "areas" && answer.outline?.isAdditive;
   const points = buckets
     ? []
     : apart(
@@ -101,7 +97,7 @@ export function MetricsPlot(props: Props) {
         zoom={({ from, to }) => stepTo({ from: String(from), to: String(to) })}
         select={(chosen) => {
           const sel = printBox({ ...chosen, shortest: 0, longest: LONGEST });
-          open(go(place, "search", { q: searchOf(query), sel }));
+          open(go(place, "search", { q: answer.search, sel }));
         }}
         open={(trace) => {
           keepResult({ url: print(place), traces: [...new Set(points.map(({ trace }) => trace))] });
@@ -117,7 +113,7 @@ export function MetricsPlot(props: Props) {
         <SeriesTable
           series={series}
           alerted={times.indexOf(alert)}
-          query={answer.query}
+          query={answer.search}
           show={show}
           mark={mark}
           place={place}
@@ -183,7 +179,7 @@ function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) 
       name: `${count(series.length)} series${series.length > DRAWN ? `, the first ${DRAWN} are drawn` : ""}`,
       value: ({ name }) => name,
       cell: (one) => (
-        <a class="cover" href={print(go(place, "search", { q: spansOf(query, one) }))}>
+        <a class="cover" href={print(searchWith(place, query, one.terms))}>
           <i class="dot" style={{ background: lineColour(one.colour) }} />
           {one.name || "all"}
         </a>
@@ -207,24 +203,6 @@ function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) 
   );
 }
 
-/** A search for the spans of a series. */
-function spansOf(query: string, { labels }: Series): string {
-  return labels
-    .filter(([key]) => !/^(p|__.*)$/.test(key))
-    .reduce((search, [key, value]) => withTerm(search, `${field(key)} ${compared(key, value)}`), searchOf(query));
-}
-
-function field(key: string): string {
-  const [scope, ...rest] = key.split(".");
-  return rest.length > 0 ? attribute(scope, rest.join(".")) : key;
-}
-
-function compared(key: string, value: string): string {
-  if (value === "nil") return "= nil";
-  const isWord = /^(status|kind|span:status|span:kind)$/.test(key) || /^(true|false|-?\d+(\.\d+)?)$/.test(value);
-  return `= ${isWord ? value : quote(value)}`;
-}
-
 /** The key, label and pipeline of each measure. */
 const MEASURES = [
   ["", "Spans per second", "rate()"],
@@ -238,7 +216,11 @@ export function OverTime({ query, range, utc }: { query: string; range: Range; u
   const { by = "resource.service.name" } = place.params;
   const [cursor, move] = useState<number | null>(null);
   const [measure, , pipeline] = MEASURES.find(([key]) => key === place.params.measure) ?? MEASURES[0];
-  const metrics = `${query} | ${pipeline} by (${by})`;
+  const load = useLoad(
+    (signal) => rewrite(query, { function: `${pipeline} by (${by})` }, signal),
+    [query, pipeline, by],
+  );
+  const metrics = load.state === "done" ? load.data?.query : undefined;
   return (
     <section class="card" aria-label="Over time">
       <header class="plot-head">
@@ -261,20 +243,23 @@ export function OverTime({ query, range, utc }: { query: string; range: Range; u
         </form>
         <span class="quiet">Drag to zoom, or Shift+drag to compare an interval with the rest</span>
         <span class="grow" />
-        <a class="link" href={print(change(go(place, "metrics", { q: metrics }), {}))}>
+        <a class="link" href={print(go(place, "metrics", { q: metrics ?? "" }))}>
           Open in Metrics
         </a>
       </header>
-      <MetricsPlot
-        query={metrics}
-        key={measure}
-        range={range}
-        step=""
-        style="lines"
-        utc={utc}
-        cursor={cursor}
-        move={move}
-      />
+      <LoadStatus load={load} />
+      {metrics && (
+        <MetricsPlot
+          query={metrics}
+          key={measure}
+          range={range}
+          step=""
+          style="lines"
+          utc={utc}
+          cursor={cursor}
+          move={move}
+        />
+      )}
     </section>
   );
 }

@@ -9,6 +9,9 @@ import { go, type Place } from "../url.ts";
 import { useLoad } from "./load.tsx";
 
 const ID = /^[0-9a-f]{16}$|^[0-9a-f]{32}$/i;
+/** A trace ID as logs and headers have it. */
+const NAMED_ID = /^"?trace[_.-]?id"?\s*[=:]\s*"?([0-9a-f]{16,32})"?,?$/i;
+const TRACEPARENT = /^(?:traceparent\s*[=:]\s*)?[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}$/i;
 const SHOWN = 9;
 /** With fewer letters nearly everything would match. */
 const LETTERS_MIN = 2;
@@ -19,7 +22,10 @@ export function isMetrics(query: string): boolean {
 }
 
 export function placeOf(text: string, from: Place): Place {
-  if (ID.test(text)) return go(from, "trace", {}, text.toLowerCase());
+  // A bare ID may also be that of a request, which some attribute holds.
+  if (ID.test(text)) return go(from, "trace", { typed: "1" }, text.toLowerCase());
+  const [, trace, span] = NAMED_ID.exec(text.toLowerCase()) ?? TRACEPARENT.exec(text.toLowerCase()) ?? [];
+  if (trace) return go(from, "trace", span ? { span } : {}, trace);
   if (isMetrics(text)) return go(from, "metrics", { q: text });
   if (/^(select|show|explain|with)\s/i.test(text)) return go(from, "sql", { q: text });
   return go(from, "search", { q: text });

@@ -18,7 +18,10 @@ export interface Alert {
   state: "pending" | "firing";
   /** RFC 3339. */
   activeAt: string;
+  firedAt?: string;
   value: string;
+  /** The value with which it fired. */
+  firedValue?: string;
   /** The address of the query with the value that fired. */
   generatorURL?: string;
 }
@@ -58,12 +61,9 @@ export interface Listing {
   errors?: { file: string; error: string }[];
 }
 
-/**
- * Returns when an alert began to fire, or to be pending, in Unix milliseconds. The server lists only `activeAt`, as
- * Prometheus does. The alert fired in the first evaluation that was the rule's `for` later.
- */
-export function stateSince({ state, activeAt }: Alert, { duration = 0 }: Rule, interval: number): number {
-  return Date.parse(activeAt) + (state === "firing" ? Math.ceil(duration / interval) * interval * 1000 : 0);
+/** Returns when an alert began to fire, or to be pending, in Unix milliseconds. */
+export function stateSince({ firedAt, activeAt }: Alert): number {
+  return Date.parse(firedAt ?? activeAt);
 }
 
 /** The services that the labels of an alert name. */
@@ -126,9 +126,9 @@ export function firing(groups: Group[], service?: string): [Alert, Rule, number]
   };
   const rank = ({ language }: Rule) => (language === "changes" ? 0 : 1);
   return groups
-    .flatMap(({ rules, interval }) =>
+    .flatMap(({ rules }) =>
       rules.flatMap((rule) =>
-        (rule.alerts ?? []).map((alert): [Alert, Rule, number] => [alert, rule, stateSince(alert, rule, interval)]),
+        (rule.alerts ?? []).map((alert): [Alert, Rule, number] => [alert, rule, stateSince(alert)]),
       ),
     )
     .filter(([alert, rule]) => alert.state === "firing" && isWanted(alert, rule))

@@ -1,17 +1,14 @@
 // Rule files for metrics and SQL. Those for searches and incidents are in `parts/rule.ts`.
 
+import { rewrite } from "../ask/rewrite.ts";
 import { name } from "../ask/sql.ts";
 import { file, scalar } from "../parts/rule.ts";
 
 /** Without a threshold, every series would be an alert all the time. So a query that has none gets `largest`. */
-export function metricsRule(query: string, largest: number): string {
-  const [, body, hints = ""] = /^(.*?)(\s*\bwith\s*\([^()]*\))?$/s.exec(query.trim()) ?? [];
-  const hasThreshold = /[<>=]\s*-?[\d.]+\w*$/.test(body);
-  const threshold = Number(largest.toPrecision(3)).toLocaleString("en-US", {
-    useGrouping: false,
-    maximumFractionDigits: 12,
-  });
-  const expr = hasThreshold ? query : `${body} > ${threshold}${hints}`;
+export async function metricsRule(query: string, largest: number): Promise<string> {
+  const { metrics } = await rewrite(query, { above: Number(largest.toPrecision(3)) });
+  const hasThreshold = metrics?.thresholds.length !== 0;
+  const expr = hasThreshold ? query : (metrics.withThreshold ?? query);
   const comment = `One alert per series.${hasThreshold ? "" : " The threshold is the maximum in the chart."}`;
   return file("Series", comment, [`expr: ${scalar(expr)}`, "window: 5m", "for: 2m"]);
 }

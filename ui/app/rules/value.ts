@@ -1,8 +1,6 @@
 // The value of an alert, with the unit that its rule implies.
 
 import { rate } from "../home/names.ts";
-import { withoutThresholds } from "../metrics/alert.ts";
-import { isDuration } from "../metrics/data.ts";
 import { isMetrics } from "../parts/goto.tsx";
 import { count, duration, percent } from "../time.ts";
 import type { Alert, Rule } from "./data.ts";
@@ -29,14 +27,16 @@ function showOf({ language, query }: Rule, kind: string): Show {
   if (language === "changes") return OF_INCIDENTS[kind] ?? plain;
   if (language === "sql") return plain;
   if (!isMetrics(query)) return counted("trace");
-  const pipeline = withoutThresholds(query)
-    .bare.replace(/"(?:[^"\\]|\\.)*"|`[^`]*`/g, "")
-    .replace(/\{[^{}]*\}/g, "");
+  // The functions and operators outside of filters, and before any threshold.
+  const [pipeline] = query
+    .replace(/"(?:[^"\\]|\\.)*"|`[^`]*`/g, "")
+    .replace(/\{[^{}]*\}/g, "")
+    .split(/\)\s*[<>]=?\s*-?[\d.]+\w*\s*(?:$|with|[<>])/);
   const shape = pipeline.match(/\b(rate|\w+_over_time)(?=\s*\()|[-+*/%^]/g)?.join(" ") ?? "";
   if (/^(rate|count_over_time) \/ \1$/.test(shape)) return percent;
   if (shape === "rate") return (value) => `${plain(value)}/s`;
   if (/^(count|histogram)_over_time$/.test(shape)) return counted("span");
-  return /^\w+$/.test(shape) && isDuration(query) ? seconds : plain;
+  return /^\w+$/.test(shape) && /_over_time\s*\(\s*(\w+:|trace)?duration\b/i.test(pipeline) ? seconds : plain;
 }
 
 /** The server writes `1.5e+00`. */

@@ -3,14 +3,13 @@
 
 import { useLayoutEffect } from "preact/hooks";
 import { type Difference, differences } from "../ask/analysis.ts";
-import { sql } from "../ask/api.ts";
-import { text, within } from "../ask/sql.ts";
-import { quote, withTerm } from "../ask/traceql.ts";
+import type { Term } from "../ask/rewrite.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { place } from "../place.ts";
 import { clock, count, type Range } from "../time.ts";
+import { change, print } from "../url.ts";
 import { serviceOf } from "./columns.ts";
-import { type Box, comparisonOf } from "./data.ts";
+import { type Box, comparisonOf, narrowed } from "./data.ts";
 import { ExtraTime, Group } from "./differences.tsx";
 
 /** Columns of the table for attributes that differ. */
@@ -21,28 +20,26 @@ interface ComparisonProps {
   range: Range;
   /** Null compares all matches with similar traces that do not match. */
   box: Box | null;
-  run: (query: string) => void;
   /** Is called with the attributes that differ most. They become columns of the table. */
   found: (attributes: string[]) => void;
 }
 
-export function Comparison({ query, range, box, run, found }: ComparisonProps) {
+export function Comparison({ query, range, box, found }: ComparisonProps) {
   const parameters = comparisonOf(query, range, box, place().params.during);
-  const key = JSON.stringify(parameters);
-  const load = useLoad((signal) => differences(parameters, signal), [key]);
+  const load = useLoad(
+    async (signal) => differences({ q: await narrowed(query, box, signal), ...parameters }, signal),
+    [query, JSON.stringify([box, parameters])],
+  );
   const answer = load.data;
   useLayoutEffect(() => {
     const isColumn = ({ group, key, service }: Difference) =>
       group === "common" && /^(span|resource)\.[^"]*$/.test(key) && [service, ""].includes(serviceOf(query));
     if (answer) found([...new Set(answer.differences.filter(isColumn).map(({ key }) => key))].slice(0, COLUMNS));
   }, [answer]);
-  /** The value may be on another span of the traces. Then no match has it, and the search goes on at that span. */
-  const follow = async ({ condition, service }: Difference) => {
-    const narrowed = withTerm(query, condition);
-    const rows = await sql(`SELECT 1 FROM traceql(${text(narrowed)}, ${within(range)}) LIMIT 1`).catch(() => []);
-    run(
-      rows.length > 0 ? narrowed : `{ ${service ? `resource.service.name = ${quote(service)} && ` : ""}${condition} }`,
-    );
+  const follow = ({ service }: Difference, term: Term, params: Record<string, string> = {}) => {
+    const isElsewhere = service && service !== serviceOf(query);
+    const terms: Term[] = isElsewhere ? [["resource.service.name", "=", service], term] : [term];
+    return print(change(place(), { q: query, follow: JSON.stringify(terms), sel: "", during: "", ...params }));
   };
   const group = (name: Difference["group"]) => answer?.differences.filter(({ group }) => group === name) ?? [];
   return (

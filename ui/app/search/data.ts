@@ -3,8 +3,8 @@
 
 import { seconds } from "../ask/analysis.ts";
 import { sql, sqlRows } from "../ask/api.ts";
+import { rewrite, type Term } from "../ask/rewrite.ts";
 import { name, text, time, within as times, weighted } from "../ask/sql.ts";
-import { withTerm } from "../ask/traceql.ts";
 import type { Order } from "../parts/table.tsx";
 import type { Range } from "../time.ts";
 import { columnOf } from "./complete.ts";
@@ -223,25 +223,30 @@ export async function tracesStatement(
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, trace_id LIMIT ${limit}`;
 }
 
-/** The query for the spans of a selection, at any time. */
-export function narrowed(query: string, { isError, shortest, longest }: Box): string {
-  const terms = [
-    ...(isError ? ["status = error"] : []),
-    ...(shortest > 0 ? [`duration >= ${Math.floor(shortest / 1e3)}us`] : []),
-    ...(longest < LONGEST / 2 ? [`duration < ${Math.ceil(longest / 1e3)}us`] : []),
+/** The conditions for the spans of a selection, at any time. */
+export function termsOf({ isError, shortest, longest }: Box): Term[] {
+  const terms: (Term | false)[] = [
+    Boolean(isError) && ["status", "=", "error"],
+    shortest > 0 && ["duration", ">=", shortest],
+    longest < LONGEST / 2 && ["duration", "<", longest],
   ];
-  return terms.length > 0 ? withTerm(query, terms.join(" && ")) : query;
+  return terms.filter((term) => term !== false);
+}
+
+/** The search for the matches in a selection, at any time. */
+export async function narrowed(query: string, box: Box | null, signal?: AbortSignal): Promise<string> {
+  return box ? (await rewrite(query, { where: termsOf(box) }, signal)).query : query;
 }
 
 /**
- * The parameters of `/api/differences`: a selection against the other matches, or all matches against similar traces.
+ * The parameters of `/api/differences` besides `q`: a selection against the other matches, or all matches against similar traces.
  * In the second case, `during` (`from,to` in Unix milliseconds) moves the matches at other times to the baseline.
  */
 export function comparisonOf(query: string, range: Range, box: Box | null, during = ""): Record<string, string> {
   if (!box) {
     const part = within(parseBox(`${during},0,${LONGEST}`), range);
-    return { q: query, ...seconds(range), ...(part && seconds(part, "selected_")) };
+    return { ...seconds(range), ...(part && seconds(part, "selected_")) };
   }
   const isPart = box.from > range.from + 1000 || box.to < range.to - 1000;
-  return { q: narrowed(query, box), against: query, ...seconds(range), ...(isPart && seconds(box, "selected_")) };
+  return { against: query, ...seconds(range), ...(isPart && seconds(box, "selected_")) };
 }

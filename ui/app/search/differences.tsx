@@ -2,6 +2,7 @@
 
 import { useState } from "preact/hooks";
 import type { Difference } from "../ask/analysis.ts";
+import type { Term } from "../ask/rewrite.ts";
 import { equalsUntyped, INSTANCE, POD } from "../ask/traceql.ts";
 import { differenceText } from "../home/incident.ts";
 import { marked, useLoad } from "../parts/load.tsx";
@@ -17,7 +18,8 @@ const LABEL_MAX = 160;
 interface Props {
   title: string;
   differences: Difference[];
-  follow: (difference: Difference) => void;
+  /** Returns the address of the spans that meet `term`, in the service of a difference. */
+  follow: (difference: Difference, term: Term, params?: Record<string, string>) => string;
 }
 
 /**
@@ -36,7 +38,6 @@ export function instanceFirst(difference: Difference): Difference {
 }
 
 export function Group({ title, differences, follow }: Props) {
-  const place = usePlace();
   const [isOpen, setOpen] = useState(false);
   return (
     <section aria-label={title}>
@@ -55,17 +56,15 @@ export function Group({ title, differences, follow }: Props) {
           return (
             <li key={`${sent.service} ${sent.condition}`} class="difference">
               <p>
-                <a href={print(change(place, { as: "series", by: key, sel: "" }))} title="Break down by this attribute">
+                <a
+                  href={follow(difference, [key, "!=", null], { as: "series", by: key })}
+                  title="Break down by this attribute"
+                >
                   {key}
                 </a>{" "}
-                <button
-                  type="button"
-                  class="value mono"
-                  title={`Spans with ${condition}`}
-                  onClick={() => follow(difference)}
-                >
-                  {value || "(empty)"}
-                </button>
+                <a class="value mono" title={`Spans with ${condition}`} href={follow(difference, condition)}>
+                  {condition.endsWith(" = nil") ? "(absent)" : value || "(empty)"}
+                </a>
                 <span class="quiet" title={note}>
                   {note}
                 </span>

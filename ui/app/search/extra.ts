@@ -1,10 +1,10 @@
 // Where the traces of a selection spend more time than those of the other matches.
 
 import { type Row, sql } from "../ask/api.ts";
+import { PORT_KEYS } from "../ask/conventions.ts";
 import { text, within } from "../ask/sql.ts";
-import { DATABASE, PORT, TARGET } from "../ask/targets.ts";
-import { quote } from "../ask/traceql.ts";
-import { endpointsOf } from "../services/endpoints.ts";
+import { PORT, TARGET, targetOf } from "../ask/targets.ts";
+import { equalsUntyped, quote } from "../ask/traceql.ts";
 import type { Range } from "../time.ts";
 import { type Box, inBox, matches } from "./data.ts";
 
@@ -55,11 +55,11 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
     `WITH sample (id, side, share) AS (VALUES ${traces.map((trace) => `(${trace.join(", ")})`).join(", ")}),
      path AS (
        SELECT trace_id, "resource.service.name" AS service, name, critical_path_nanos AS nanos,
-         ${ofCall(TARGET)} AS target, ${ofCall(PORT)} AS port, ${ofCall(DATABASE)} AS db
+         ${ofCall(TARGET)} AS target, ${ofCall(PORT)} AS port
        FROM critical_path(NULL, ${within(range)}) WHERE trace_id IN (${traces.map(([id]) => id).join(", ")})),
      steps AS (
-       SELECT service, name, target, port, db, ${mean(0)} AS selected, ${mean(1)} AS others
-       FROM path JOIN sample ON trace_id = id GROUP BY 1, 2, 3, 4, 5)
+       SELECT service, name, target, port, ${mean(0)} AS selected, ${mean(1)} AS others
+       FROM path JOIN sample ON trace_id = id GROUP BY 1, 2, 3, 4)
      SELECT *, sum(selected) OVER () AS total, sum(others) OVER () AS usual FROM steps
      ORDER BY selected - others DESC LIMIT ${OPERATIONS_MAX}`,
     signal,
@@ -71,23 +71,24 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
 export function stepsOf(rows: Row[]): Step[] {
   const [total, usual] = [Number(rows[0]?.total), Number(rows[0]?.usual)];
   if (!(total - usual > SHARE_MIN * total)) return [];
-  const calls = rows.filter(({ target }) => target);
-  const endpoints = endpointsOf(calls);
   return rows
     .filter(({ selected, others }) => Number(selected) - Number(others) > SHARE_MIN * total)
     .slice(0, SHOWN)
     .map((row) => {
       const [service, name] = [String(row.service ?? ""), String(row.name ?? "")];
-      const endpoint = endpoints[calls.indexOf(row)];
+      const peer = row.target ? targetOf(String(row.target)) : undefined;
+      const hasOtherPort = rows.some(({ target, port }) => target === row.target && port && port !== row.port);
+      const port = hasOtherPort ? String(row.port ?? "") : "";
       const terms = [
         service && `resource.service.name = ${quote(service)}`,
         `name = ${quote(name)}`,
-        endpoint?.condition,
+        peer?.condition,
+        port && `(${PORT_KEYS.map((key) => equalsUntyped(`span.${key}`, port)).join(" || ")})`,
       ];
       return {
         service,
         name,
-        target: endpoint?.label ?? "",
+        target: [peer?.name, port].filter(Boolean).join(":"),
         query: `{ ${terms.filter(Boolean).join(" && ")} }`,
         selected: Number(row.selected),
         others: Number(row.others),

@@ -4,7 +4,7 @@ import { useMemo } from "preact/hooks";
 import { open, place, step } from "../place.ts";
 import { clock, count, duration, type Range } from "../time.ts";
 import { change } from "../url.ts";
-import { ALL_SELECTED, type Box, type Found, isInBox, LONGEST, narrowed } from "./data.ts";
+import { ALL_SELECTED, type Box, type Found, isInBox, LONGEST, termsOf } from "./data.ts";
 
 /** The part of the spans that the button for the slowest selects. */
 const SLOWEST_SHARE = 0.05;
@@ -31,7 +31,8 @@ export function Selection({ found, box, range, query, utc, select }: SelectionPr
     if (!box) return;
     open(
       change(place(), {
-        q: narrowed(query, box),
+        q: query,
+        where: JSON.stringify(termsOf(box)),
         sel: "",
         from: String(Math.floor(Math.max(box.from, range.from))),
         to: String(Math.ceil(Math.min(box.to, range.to))),

@@ -3,7 +3,8 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { reasonsOf, spanKey } from "../ask/errors.ts";
-import { attribute, quote } from "../ask/traceql.ts";
+import type { Term } from "../ask/rewrite.ts";
+import { attribute, equalsUntyped, isAmbiguous } from "../ask/traceql.ts";
 import { AddColumn } from "../parts/addcolumn.tsx";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
@@ -38,7 +39,7 @@ interface RowsProps {
   statement: (limit: number) => Promise<string>;
   /** Gets the end of each question for rows, so that others can wait for it. */
   asked: (end: Promise<void>) => void;
-  filter: (term: string) => void;
+  filter: (terms: Term[]) => void;
   utc: boolean;
 }
 
@@ -160,7 +161,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   ];
   const ofAttribute = (key: string): Column<Row> =>
     plain(key, key.replace(/^(span|resource)\./, ""), {
-      cell: (row) => <Value column={key} value={row[key]} filter={(term) => latestFilter.current(term)} />,
+      cell: (row) => <Value column={key} value={row[key]} filter={(terms) => latestFilter.current(terms)} />,
       remove: named.includes(key) ? undefined : () => choose(chosen.filter((other) => other !== key)),
     });
   // Old rows keep their columns. Then the table is not drawn again, and the new question is sent sooner.
@@ -209,17 +210,22 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
 }
 
 /** A click asks for spans with this value, with Alt for all without it. */
-function Value({ column, value, filter }: { column: string; value: Row[string]; filter: (term: string) => void }) {
+function Value({ column, value, filter }: { column: string; value: Row[string]; filter: (terms: Term[]) => void }) {
   if (value === null || value === undefined) return <span class="quiet">–</span>;
   const [scope, ...key] = column.split(".");
-  const term = (operator: string) =>
-    `${attribute(scope, key.join("."))} ${operator} ${typeof value === "string" ? quote(value) : value}`;
+  const field = attribute(scope, key.join("."));
+  // SQL shows a column with values of several types as text.
+  const isUntyped = typeof value === "string" && isAmbiguous(value);
+  const terms = (isExcluded: boolean): Term[] => {
+    if (!isUntyped) return [[field, isExcluded ? "!=" : "=", value]];
+    return [isExcluded ? `!${equalsUntyped(field, value)}` : equalsUntyped(field, value)];
+  };
   return (
     <button
       type="button"
       class="value"
-      title={`Filter by ${term("=")}. Alt+click to exclude`}
-      onClick={(event) => filter(term(event.altKey ? "!=" : "="))}
+      title={`Filter by this ${field}. Alt+click to exclude`}
+      onClick={(event) => filter(terms(event.altKey))}
     >
       {value}
     </button>

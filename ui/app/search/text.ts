@@ -22,6 +22,7 @@ const PAIR = new RegExp(
   String.raw`^(${KEY})\s*(${OPERATOR})\s*(${VALUE})($|(?:${SEPARATOR})(?=${KEY}\s*(?:${OPERATOR})))`,
   "i",
 );
+const TEXT_AND_PAIRS = new RegExp(String.raw`^([^=<>]+?)\s+((?:service|${FIELD.source})\s*(?:${OPERATOR}).*)$`);
 /** A span's own status is never a number, so `status=500` means these. */
 const HTTP_STATUS_FIELDS = HTTP_STATUS_KEYS.map((key) => `span.${key}`);
 /** Attributes that only events have. */
@@ -38,7 +39,15 @@ export function isTraceql(typed: string): boolean {
 export function asQuery(typed: string): string | undefined {
   if (isTraceql(typed)) return typed;
   const conditions = conditionsOf(typed.trim()) ?? (CONDITION.test(typed) ? typed : undefined);
-  return conditions && `{ ${conditions} }`;
+  return conditions ? `{ ${conditions} }` : textWithConditions(typed.trim());
+}
+
+/** Translates `checkout duration>1s`. Only a known field ends the text, since `WHERE id=3` is a text. */
+function textWithConditions(typed: string): string | undefined {
+  const [, text, pairs] = TEXT_AND_PAIRS.exec(typed) ?? [];
+  const conditions = pairs && conditionsOf(pairs);
+  if (!conditions) return undefined;
+  return `{ contains(${quote(unquoted(text))}) && ${conditions.includes(" || ") ? `(${conditions})` : conditions} }`;
 }
 
 /** Translates a list of `key=value` pairs. Returns undefined if any part is something else. */

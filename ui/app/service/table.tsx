@@ -1,6 +1,7 @@
 // Request rate, errors and duration of a service's groups as a table.
 
-import { POD } from "../ask/traceql.ts";
+import { POD, VERSION } from "../ask/traceql.ts";
+import { MINUTE_MS } from "../ask/volume.ts";
 import { secondsOf, type Totals } from "../home/data.ts";
 import { isFailing, number, rateUnit } from "../home/names.ts";
 import { Name } from "../parts/name.tsx";
@@ -24,7 +25,18 @@ interface Props {
 export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTruncated }, lines = [] }: Props) {
   const place = usePlace();
   const search = (q: string) => print(go(place, "search", { q }));
-  const [factor, unit] = rateUnit(Math.max(...rows.map(({ calls }) => calls)) / secondsOf(plan));
+  const utc = place.params.tz === "utc";
+  const rateOf = ({ calls, perSecond }: Totals) => perSecond ?? calls / secondsOf(plan);
+  const [factor, unit] = rateUnit(Math.max(...rows.map(rateOf)));
+  const starts = rows.map(({ seen }) => seen?.from ?? 0).sort((a, b) => b - a);
+  const newest = scope.by === VERSION && starts[0] - starts[1] > MINUTE_MS ? starts[0] : undefined;
+  const seen: Column<Totals> = {
+    key: "seen",
+    name: "Seen",
+    kind: "minor",
+    value: (row) => row.seen?.from ?? null,
+    cell: (row) => row.seen && period(row.seen, utc),
+  };
   const figure = (
     key: string,
     name: string,
@@ -36,20 +48,16 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
       key: "group",
       name: scope.by === "name" ? "Operation" : scope.by === POD ? "Pod" : scope.by,
       value: ({ name }) => name,
-      cell: ({ name }) => (
+      cell: ({ name, seen }) => (
         <a class="cover" href={search(groupQuery(scope, name))}>
           {lines.includes(name) && <i class="dot" style={{ background: lineColour(lines.indexOf(name)) }} />}
           <Name text={name || NOT_SET} />
+          {seen && seen.from === newest && <span class="quiet"> newest</span>}
         </a>
       ),
     },
     figure("requests", "Requests", ({ calls }) => Math.round(calls), count),
-    figure(
-      "rate",
-      "Rate",
-      ({ calls }) => calls / secondsOf(plan),
-      (perSecond) => `${number(perSecond * factor)}/${unit}`,
-    ),
+    figure("rate", "Rate", rateOf, (perSecond) => `${number(perSecond * factor)}/${unit}`),
     {
       ...figure("errors", "Errors", ({ errors, calls }) => errors / calls, percent),
       tone: (row) => (isFailing(row) ? "errors" : ""),
@@ -58,13 +66,13 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
       ...figure(key, plan.isExact ? key : `≈ ${key}`, (row) => row[key], duration),
       kind: key === "p95" ? "" : "minor",
     })),
+    ...(rows.some((row) => row.seen) ? [seen] : []),
   ];
   return (
     <>
       {isPart && (
         <p class="measure quiet">
-          Covers only {period(plan.range, place.params.tz === "utc")}, because the full time range has too many spans to
-          scan.
+          Covers only {period(plan.range, utc)}, because the full time range has too many spans to scan.
         </p>
       )}
       {rows.length === 0 ? (

@@ -1,11 +1,11 @@
-// The data of the page of services: the calls and the queues between them.
+// The data of the page of services: the edges of `dependency_graph()`.
 
 import type { Incident } from "../ask/analysis.ts";
-import { sql } from "../ask/api.ts";
+import { type Row, sql } from "../ask/api.ts";
 import { text, within } from "../ask/sql.ts";
-import { quote } from "../ask/traceql.ts";
+import { latestPart, volume } from "../ask/volume.ts";
 import { isShared } from "../home/incident.ts";
-import type { Range } from "../time.ts";
+import { duration, type Range } from "../time.ts";
 
 export interface Pair {
   client: string;
@@ -22,29 +22,74 @@ export interface Pair {
   wait?: { p50: number; p95: number };
   /** Set if the callee is not an instrumented service. */
   dependency?: { type: "database" | "host"; name: string };
-  /** TraceQL conditions for the client spans, if some calls have no server span. */
-  targets?: string[];
+  /** The searches for its calls, and for the failed ones. The edges of a single trace have none. */
+  query?: string;
+  failedQuery?: string;
 }
 
-export function graphStatement(query: string, range: Range): string {
-  return `SELECT client, server, wait_p95_nanos IS NOT NULL AS is_queue, sum(calls) AS calls, sum(errors) AS errors,
-  max(p50_nanos) AS p50, max(p95_nanos) AS p95, max(p99_nanos) AS p99,
-  max(wait_p50_nanos) AS wait_p50, max(wait_p95_nanos) AS wait_p95
-FROM service_graph(${query ? text(query) : "NULL"}, ${within(range)}) GROUP BY 1, 2, 3 ORDER BY 1, 2, 3`;
+/** A crawler or webhook sender can call any number of hosts. */
+const PEERS_MAX = 500;
+/** The most spans that are scanned for latencies. Counts come from rollups, and always cover the whole range. */
+const SCANNED_MAX = 20_000_000;
+const COUNTS = "client, server, connection_type, calls, errors";
+const LATENCIES = "p50_nanos, p95_nanos, p99_nanos, caller_p99_nanos, wait_p50_nanos, wait_p95_nanos";
+const TYPES: Record<string, "database" | "host" | undefined> = { database: "database", virtual_node: "host" };
+
+export function graphStatement(query: string, range: Range, columns = `${COUNTS}, ${LATENCIES}`): string {
+  return `SELECT ${columns}\nFROM dependency_graph(${query ? text(query) : "NULL"}, ${within(range)})`;
 }
 
-export async function pairs(query: string, range: Range, signal: AbortSignal): Promise<Pair[]> {
-  const rows = await sql(graphStatement(query, range), signal);
-  return rows.map((row) => ({
-    client: String(row.client),
-    server: String(row.server),
-    calls: Number(row.calls),
-    errors: Number(row.errors),
-    p50: Number(row.p50),
-    p95: Number(row.p95),
-    p99: Number(row.p99),
-    wait: row.wait_p95 === null ? undefined : { p50: Number(row.wait_p50), p95: Number(row.wait_p95) },
-  }));
+/** Returns all edges between services, and one more than the most edges to peers. */
+function edgeRows(query: string, range: Range, columns: string, signal: AbortSignal): Promise<Row[]> {
+  const isPeer = "connection_type IN ('database', 'virtual_node')";
+  const rank = `row_number() OVER (PARTITION BY ${isPeer} ORDER BY errors DESC, calls DESC, client, server) AS place`;
+  const ranked = graphStatement(query, range, `${columns}, query, failed_query, ${rank}`);
+  return sql(`SELECT * FROM (${ranked}) WHERE NOT (${isPeer}) OR place <= ${PEERS_MAX + 1} ORDER BY 1, 2, 3`, signal);
+}
+
+function pairsOf(rows: Row[]): Pair[] {
+  const services = new Set(
+    rows.flatMap((row) => (TYPES[String(row.connection_type)] ? row.client : [row.client, row.server])),
+  );
+  return rows.map((row): Pair => {
+    const nanos = (column: string) => Number(row[`${column}_nanos`] ?? Number.NaN);
+    const type = TYPES[String(row.connection_type)];
+    const name = String(row.server);
+    return {
+      client: String(row.client),
+      // A database may have the name of a service.
+      server: type && services.has(name) ? `${name} (${type})` : name,
+      calls: Number(row.calls),
+      errors: Number(row.errors),
+      p50: nanos("p50"),
+      p95: nanos("p95"),
+      p99: nanos("p99"),
+      callerP99: nanos("caller_p99") || undefined,
+      wait: row.connection_type === "messaging_system" ? { p50: nanos("wait_p50"), p95: nanos("wait_p95") } : undefined,
+      dependency: type && { type, name },
+      query: String(row.query),
+      failedQuery: String(row.failed_query),
+    };
+  });
+}
+
+/** All edges of the service map. `warning` says if some are missing, or if latencies cover only a part of the time. */
+export async function edgesOf(query: string, range: Range, signal: AbortSignal, isSmall = Boolean(query)) {
+  const counted = isSmall ? undefined : await volume(range, signal);
+  const part = counted && counted.spans > SCANNED_MAX ? latestPart(counted, SCANNED_MAX) : undefined;
+  const [timed, totals] = await Promise.all([
+    edgeRows(query, part ?? range, `${COUNTS}, ${LATENCIES}`, signal),
+    part && edgeRows(query, range, COUNTS, signal),
+  ]);
+  const edgeOf = (row: Row) => JSON.stringify([row.client, row.server, row.connection_type]);
+  const latencies = new Map(timed.map((row) => [edgeOf(row), row]));
+  const rows = totals?.map((row) => ({ ...latencies.get(edgeOf(row)), ...row })) ?? timed;
+  const kept = rows.filter((row) => !TYPES[String(row.connection_type)] || Number(row.place) <= PEERS_MAX);
+  const warnings = [
+    part && `Latencies cover ${duration((part.to - part.from) * 1e6)} of the latest calls.`,
+    kept.length < rows.length && `Showing the ${PEERS_MAX} database and host edges with the most errors and calls.`,
+  ];
+  return { edges: pairsOf(kept), warning: warnings.filter(Boolean).join(" ") };
 }
 
 /** Two services can have both calls and a queue between them. */
@@ -69,15 +114,4 @@ export function incidentAt(
       ? isShared(origin) && isSameHost(origin.name ?? "", dependency.name)
       : !isShared(origin) && origin.service === service,
   );
-}
-
-/** The search for the called spans of a pair. A message's sender is in another trace, so the query cannot name it. */
-export function queryOf({ client, server, wait, targets }: Pair, onlyFailed = false): string {
-  const service = (name: string) => `resource.service.name = ${quote(name)}`;
-  const failed = onlyFailed ? " && status = error" : "";
-  if (targets) return `{ ${service(client)} && kind = client && (${targets.join(" || ")})${failed} }`;
-  if (wait) return `{ ${service(server)} && link:traceID != ""${failed} }`;
-  const calls = `{ ${service(client)} } > { ${service(server)}${failed} }`;
-  // A call has failed if either side has.
-  return onlyFailed ? `(${calls}) || ({ ${service(client)}${failed} } > { ${service(server)} })` : calls;
 }

@@ -7,10 +7,10 @@ import { type Column, Table } from "../parts/table.tsx";
 import { usePlace } from "../place.ts";
 import { count, duration, percent } from "../time.ts";
 import { go, type Place, print } from "../url.ts";
-import { incidentAt, keyOf, type Pair, queryOf } from "./data.ts";
+import { incidentAt, keyOf, type Pair } from "./data.ts";
 
 export function callOf(place: Place, pair: Pair): string {
-  return print(go(place, "search", { q: queryOf(pair) }));
+  return print(go(place, "search", { q: pair.query ?? "" }));
 }
 
 /** The headings and the figures of the table, the busiest edge first. */
@@ -57,17 +57,12 @@ export function Pairs({
     value: (pair) => pair[key],
     cell: (pair) => duration(pair[key]),
   });
-  // Calls to a database or an external host have only the caller's span.
-  const callerTime = (pair: Pair) => (pair.dependency ? pair.p99 : pair.callerP99) ?? null;
   const inCaller: Column<Pair> = {
     key: "caller p99",
     name: "p99 in caller",
     isNumber: true,
-    value: callerTime,
-    cell: (pair) => {
-      const nanos = callerTime(pair);
-      return nanos === null ? "" : duration(nanos);
-    },
+    value: ({ callerP99 }) => callerP99 ?? null,
+    cell: ({ callerP99 }) => callerP99 && duration(callerP99),
   };
   const waited = (key: "p50" | "p95"): Column<Pair> => ({
     key: `wait ${key}`,
@@ -110,7 +105,7 @@ export function Pairs({
         pair.errors > 0 ? (
           <a
             class="above"
-            href={print(go(place, "search", { q: queryOf(pair, true) }))}
+            href={print(go(place, "search", { q: pair.failedQuery ?? "" }))}
             title="Search the failed calls"
           >
             {percent(pair.errors / pair.calls)}
@@ -123,7 +118,7 @@ export function Pairs({
     quantile("p50"),
     quantile("p95"),
     quantile("p99"),
-    ...(pairs.some(({ callerP99 }) => callerP99) ? [inCaller] : []),
+    ...(pairs.some(({ callerP99, dependency }) => callerP99 && !dependency) ? [inCaller] : []),
     ...(pairs.some(({ wait }) => wait) ? [waited("p50"), waited("p95")] : []),
     ...(incidents.length > 0 ? [incident] : []),
     {

@@ -152,10 +152,10 @@ function figures({ spans, total }: Node, other: Node | null) {
   );
 }
 
-/** The sentence that names the operation whose own work differs most. */
+/** The sentence that names the operation whose time on the critical path differs most. Other work delays nothing. */
 function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: Pair[] }) {
   const longer = spans.to - spans.from - (other.to - other.from);
-  const apart = ({ own, other }: Pair) => (own?.self ?? 0) - (other?.self ?? 0);
+  const apart = ({ own, other }: Pair) => (own?.path ?? 0) - (other?.path ?? 0);
   const [first] = [...pairs].sort((a, b) => (longer > 0 ? apart(b) - apart(a) : apart(a) - apart(b)));
   const either = first && ((first.own ?? first.other) as Node);
   return (
@@ -163,8 +163,9 @@ function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: 
       {duration(Math.abs(longer))} {longer > 0 ? "longer" : "shorter"} than the other
       {either && (
         <>
-          , most of it in <b>{either.name.slice(0, 100)}</b>: {callsText(first.own, first.other)} instead of{" "}
-          {callsText(first.other, first.own)} <span class="quiet">(self time)</span>
+          , {Math.abs(apart(first)) > Math.abs(longer) / 2 ? "most of it" : "the largest part"} in{" "}
+          <b>{either.name.slice(0, 100)}</b>: {callsText(first.own, first.other)} instead of{" "}
+          {callsText(first.other, first.own)} <span class="quiet">(on the critical path)</span>
         </>
       )}
     </h2>
@@ -172,5 +173,5 @@ function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: 
 }
 
 function callsText(node: Node | null, other: Node | null): string {
-  return workText(node?.spans ?? 0, node?.self ?? 0, other?.spans ?? 0, node?.longest);
+  return workText(node?.spans ?? 0, node?.path ?? 0, other?.spans ?? 0, node?.longest);
 }

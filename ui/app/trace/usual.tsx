@@ -17,7 +17,7 @@ const TRACES_MIN = 5;
 const SHARE_MIN = 0.1;
 const NAMED = 3;
 
-/** Spans of one service and name: how many, and how long they worked themselves. */
+/** Spans of one service and name: how many, and how long they are on the critical path. */
 interface Work {
   service: string;
   name: string;
@@ -45,7 +45,7 @@ async function findUsual(traceId: string, spans: Spans, start: number, signal: A
   );
   if (!usual) return null;
   const rows = await sql(
-    `SELECT service, name, count(*) AS spans, sum(self_time_nanos) AS nanos, max(self_time_nanos) AS longest
+    `SELECT service, name, count(*) AS spans, sum(critical_path_nanos) AS nanos, max(critical_path_nanos) AS longest
      FROM span_tree(${text(String(usual.trace_id))}) GROUP BY 1, 2`,
     signal,
   );
@@ -73,7 +73,7 @@ function worksOf(spans: Spans): Map<string, Work> {
   for (let span = 0; span < spans.length; span++) {
     const key = spans.service[span] * spans.names.all.length + spans.name[span];
     const work = works.get(key);
-    const nanos = spans.self[span];
+    const nanos = spans.path[span];
     if (work) {
       work.spans++;
       work.nanos += nanos;

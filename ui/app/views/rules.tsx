@@ -152,7 +152,7 @@ function OneRule({ rule, group, offset }: { rule: Rule; group: Group; offset: nu
             key={JSON.stringify(alert.labels)}
             alert={alert}
             rule={rule}
-            since={stateSince(alert, rule, group.interval)}
+            since={stateSince(alert)}
             offset={offset}
           />
         )}
@@ -193,6 +193,11 @@ function OneAlert({ alert, rule, since, offset }: { alert: Alert; rule: Rule; si
           since {clock(since, here.params.tz === "utc")}
           {minutes > 0 && <span class="quiet">, {minutes === 1 ? "1 min" : duration(minutes * 60e9)}</span>}
         </span>
+        {alert.firedValue && (
+          <span>
+            fired at <b>{valueText({ ...alert, value: alert.firedValue }, rule)}</b>
+          </span>
+        )}
         <span>
           value now <b>{valueText(alert, rule)}</b>
         </span>

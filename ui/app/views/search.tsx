@@ -2,7 +2,7 @@
 
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { cost as costOf, queryName } from "../ask/api.ts";
-import { withTerm } from "../ask/traceql.ts";
+import { rewrite, type Term } from "../ask/rewrite.ts";
 import { volume } from "../ask/volume.ts";
 import { useKeys } from "../keys.ts";
 import { loadMore, Outdated, useMore } from "../later.tsx";
@@ -34,6 +34,7 @@ import {
 import type { TextSearch } from "../search/fields.ts";
 import { Plot } from "../search/plot.tsx";
 import { Ran } from "../search/ran.tsx";
+import { isUnresolved, Resolve } from "../search/resolve.tsx";
 import { keepResult } from "../search/result.ts";
 import { Selection } from "../search/selection.tsx";
 import { ROWS_MAX, Rows, rowsShown } from "../search/table.tsx";
@@ -56,6 +57,10 @@ const TEXT_COLUMNS_MAX = 3;
 const ROWS_FIRST_MS = 400;
 
 export function Search() {
+  return isUnresolved(usePlace().params) ? <Resolve /> : <Resolved />;
+}
+
+function Resolved() {
   const place = usePlace();
   const { q: typed = ALL, cols = "" } = place.params;
   const within = useRange();
@@ -165,7 +170,12 @@ function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProp
     if (!isText && (isMisspelt || (isDone && found?.spans === 0 && typed !== query))) tryAsText();
   }, [load.state, found]);
 
-  const filter = (term: string) => run(withTerm(query, term));
+  // The old rows stay until the query is known. As a link, a failure gets its message.
+  const filter = (where: Term[]) =>
+    rewrite(query, { where }).then(
+      (rewritten) => run(rewritten.query),
+      () => open(change(place, { q: query, where: JSON.stringify(where) })),
+    );
   const select = (next: Box | null) => (next ? step({ sel: printBox(next) }) : adjust({ sel: "" }));
   useKeys(isCompared ? { Escape: () => select(null) } : {});
   const chosen = cols.split(",").filter(Boolean);
@@ -211,7 +221,7 @@ function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProp
             {!isPicture && (
               <Take
                 statement={(isWhole) => statement(isWhole ? ROWS_MAX * 1000 : rowsShown)}
-                rule={async () => (await loadMore()).searchRule(box ? narrowed(query, box) : query)}
+                rule={async () => (await loadMore()).searchRule(await narrowed(query, box))}
               />
             )}
           </div>
@@ -243,9 +253,7 @@ function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProp
                   </>
                 )}
               </section>
-              {isCompared && more && (
-                <more.Comparison query={query} range={within} box={box} run={run} found={setDifferent} />
-              )}
+              {isCompared && more && <more.Comparison query={query} range={within} box={box} found={setDifferent} />}
               <Rows
                 key={as}
                 query={query}

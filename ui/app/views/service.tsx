@@ -13,7 +13,7 @@ import { Firing } from "../rules/firing.tsx";
 import { Breakdown } from "../service/breakdown.tsx";
 import { groupsOf, type Source } from "../service/data.ts";
 import { GroupTable } from "../service/table.tsx";
-import { edgesOf } from "../services/dependencies.ts";
+import { edgesOf } from "../services/data.ts";
 import { Pairs } from "../services/table.tsx";
 import { period } from "../time.ts";
 import { go, print } from "../url.ts";
@@ -114,7 +114,7 @@ function Versions({ source, service }: Props) {
 function Dependencies({ source, service, incidents }: Props & { incidents: Incident[] }) {
   const place = usePlace();
   // A trace filter would lose the consumers of this service's messages, which are in other traces.
-  const load = useLoad((signal) => edgesOf("", source.part, signal), [source]);
+  const load = useLoad((signal) => edgesOf("", source.part, signal, true), [source]);
   const edges = load.data?.edges.filter(({ client, server }) => client === service || server === service) ?? [];
   const choose = (name: string) => {
     const isDependency = edges.some(({ server, dependency }) => dependency && server === name);

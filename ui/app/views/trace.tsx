@@ -9,7 +9,8 @@ import { merged } from "../flame/tree.ts";
 import { Flame } from "../flame/view.tsx";
 import { nextFrame } from "../parts/frame.ts";
 import { Tabs } from "../parts/tabs.tsx";
-import { adjust, open, place, usePlace } from "../place.ts";
+import { adjust, place, rangeHere, replace, usePlace } from "../place.ts";
+import { textSearch } from "../search/fields.ts";
 import { count } from "../time.ts";
 import { COLOURS } from "../trace/colours.ts";
 import { Compared } from "../trace/compared.tsx";
@@ -26,7 +27,7 @@ import { Tools } from "../trace/tools.tsx";
 import { UsualOne } from "../trace/usual.tsx";
 import { Waterfall } from "../trace/waterfall.ts";
 import { Why } from "../trace/why.tsx";
-import { go, print } from "../url.ts";
+import { go, type Place, print } from "../url.ts";
 
 /** The longest time for which spans are read without showing them. */
 const DRAW_MS = 200;
@@ -76,6 +77,7 @@ export function TraceView() {
         setState(broken ? { kind: "failed", why: broken } : { kind: "none" });
         return;
       }
+      adjust({ typed: "" });
       const whole = analysed(id, spans, broken);
       loaded = whole;
       whole.rows.repeat(place.params.open ?? "");
@@ -277,13 +279,20 @@ function Loading({ count: spans }: { count: number }) {
 
 const SPAN_ID_DIGITS = 16;
 
+/** The ID may be that of a span, which logs contain too. One that was typed may also be that of a request. */
+async function elsewhere(id: string, signal: AbortSignal): Promise<Place | undefined> {
+  const statement = `SELECT trace_id FROM spans WHERE span_id = ${text(id)} LIMIT 1`;
+  const [span] = id.length === SPAN_ID_DIGITS ? await sql(statement, signal) : [];
+  if (span) return go(place(), "trace", { span: id }, String(span.trace_id));
+  const isText = place().params.typed && (await textSearch(id, rangeHere(), signal)).isFound;
+  return isText ? go(place(), "search", { q: id }) : undefined;
+}
+
 function None({ id, retry }: { id: string; retry: () => void }) {
   useEffect(() => {
-    if (id.length !== SPAN_ID_DIGITS) return;
     const stop = new AbortController();
-    // The id may be that of a span, which logs contain too.
-    sql(`SELECT trace_id FROM spans WHERE span_id = ${text(id)} LIMIT 1`, stop.signal).then(
-      ([row]) => row && open(go(place(), "trace", { span: id }, String(row.trace_id))),
+    elsewhere(id, stop.signal).then(
+      (found) => found && replace(found),
       () => {},
     );
     return () => stop.abort();
