@@ -163,7 +163,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
             downsampled += u64::from(block.downsampled.is_some());
             written.extend(export.block(&store, block, &Ranges::default()).await?);
         }
-        for VisibleBlock { block, hidden, .. } in indexed_blocks(&store, &catalog, tenant).await? {
+        for VisibleBlock { block, hidden } in indexed_blocks(&store, &catalog, tenant).await? {
             downsampled += u64::from(block.meta.downsampled.is_some());
             written.extend(export.block(&store, &block.meta, &hidden).await?);
         }

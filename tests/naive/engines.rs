@@ -98,7 +98,7 @@ pub async fn indexed_engines(world: &Dataset) -> Vec<(&'static str, Arc<Engine>)
     let merging = Habits { merges: true, ..Habits::TINY };
     let few_patches = Habits {
         limits: |limits| {
-            (limits.rollup_fraction, limits.split_spans) = (1e9, 4);
+            limits.split_spans = 4;
             // With this budget, services lose dimensions.
             limits.tables = TableLimits { service_keys_max: 3, ..TableLimits::ALWAYS };
         },

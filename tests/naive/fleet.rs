@@ -58,7 +58,7 @@ const WHOLE_SPANS_MAX: u64 = 60;
 const HABITS: Habits = Habits {
     limits: |limits| {
         (limits.split_spans, limits.settled_spans) = (WHOLE_SPANS_MAX, 4);
-        (limits.rollup_fraction, limits.tables) = (1e9, TableLimits::ALWAYS);
+        limits.tables = TableLimits::ALWAYS;
     },
     ..Habits::PLAIN
 };

@@ -186,7 +186,10 @@ fn queries_agree_while_blocks_are_written_indexed_patched_and_joined() {
         wait(tenant.pass(2 * DAY));
         let manifest = wait(tenant.indexer.manifest(&TenantId::single()));
         let [day] = &manifest.segments[..] else { panic!("{manifest:?}") };
-        assert!(day.rollup.is_some() || world.all().all(|span| span.start == 0), "{day:?}");
+        assert!(
+            day.table_directory().is_some() || world.all().all(|span| span.start == 0),
+            "{day:?}"
+        );
         examiner.examine("one day is joined", world);
     });
     assert!(meanwhile > worlds(), "only {meanwhile} queries ran while blocks were written");

@@ -19,6 +19,8 @@
 //! | `edges` | the step that retention cuts does not show as a drop |
 //! | `quantiles` | quantiles are close to exact percentiles, and the same in every storage state |
 //! | `tables` | rollup tables give the answers of a scan, and spare it |
+//! | `small_tenants` | the month of a small tenant takes few requests |
+//! | `migration` | the rollups of released versions keep their counts while they are converted |
 //! | `erasing` | deleted and masked text leaves all objects of the store |
 //! | `restoring` | restores, cancelled deletions and the grace period bring back just what was lost |
 //!
@@ -42,6 +44,7 @@ mod flips;
 pub mod indexer;
 mod links;
 mod losses;
+mod migration;
 mod months;
 mod orders;
 mod progress;
@@ -52,5 +55,6 @@ mod repair;
 mod restoring;
 mod seeded;
 mod sharing;
+mod small_tenants;
 mod sql_tables;
 mod tables;

@@ -52,7 +52,7 @@ impl HiddenTraces {
         self.0.iter().any(|deletion| deletion.has(trace))
     }
 
-    /// Returns the manifest of `view` as queries use it. A segment whose names and rollup may include
+    /// Returns the manifest of `view` as queries use it. A segment whose names and counts may include
     /// hidden traces counts as [cut](IndexSegment::is_cut), so that queries do without them.
     pub fn manifest_of(&self, view: &TenantBlocks) -> Option<Arc<Manifest>> {
         let mut manifest = view.manifest.clone()?;

@@ -8,6 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`meta`] | `meta.json`, and the states of a block's folder |
+//! | [`migration`] | the parts of a manifest that wait for a migration |
 //! | [`rejected`] | why a `meta.json` cannot be used |
 //! | [`blocklist`] | the unindexed blocks of one tenant |
 //! | [`markers`] | the objects that name unindexed blocks |
@@ -54,6 +55,7 @@ pub mod manifest;
 pub mod markers;
 pub mod meta;
 mod metrics;
+pub mod migration;
 pub mod poll;
 pub mod ranges;
 mod recent;

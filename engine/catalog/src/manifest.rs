@@ -165,13 +165,12 @@ pub struct IndexSegment {
     pub serials: Ranges,
     /// A superset of the Unix seconds that its spans touch.
     pub times: Ranges,
-    /// A superset of the serials of all blocks, also its own, in which it hides rows or for which
-    /// it has corrections.
+    /// A superset of the serials of all blocks, also its own, in which it hides rows.
     pub hides: Ranges,
     /// The serials of its blocks that no longer exist. Queries skip them.
     pub dropped: Ranges,
-    /// True if it has dropped a block whose spans are not in patches. Then its `names` and its
-    /// `rollup` say too much, and queries read its blocks instead.
+    /// True if it has dropped a block whose spans are not in patches. Then its `names` say too
+    /// much, and queries read its blocks instead.
     pub is_cut: bool,
     /// The sums over its blocks without the dropped ones.
     pub totals: Totals,
@@ -189,9 +188,11 @@ pub struct IndexSegment {
     pub values: Option<Postings>,
     /// The attribute names and their values.
     pub names: Option<Section>,
-    /// The counts per minute of its blocks that are [in the rollup](crate::segment::IndexedBlock).
+    /// The rollup of Skein 0.6 and earlier, until its [migration](crate::migration).
+    #[serde(default, skip_serializing_if = "is_default")]
     pub rollup: Option<Section>,
-    /// The counts of the rows that it hides in blocks of other segments, if these are in a rollup.
+    /// The counts that these versions subtracted from the rollups of other segments.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub corrections: Option<Section>,
     /// Its rollup tables. None if a version without them has written the segment or the manifest.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -214,25 +215,21 @@ pub struct IndexSegment {
     /// The earliest end among the single kept traces in its downsampled blocks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept_until_unix_nano: Option<u64>,
-    /// The serials among `dropped` that a downsampling job has dropped. Its `rollup` still counts their
-    /// rows, but its `names` say too much about them.
+    /// The serials among `dropped` that a downsampling job has dropped. Its `names` say too much
+    /// about them.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "thinned")]
     pub downsampled: Ranges,
-    /// The serials that have lost their counts, because a segment merge has left out their rollup.
+    /// The serials that have lost their counts, because their segment was cut before a segment merge.
     #[serde(default, skip_serializing_if = "is_default")]
     pub uncounted: Ranges,
-    /// The serials for which its `corrections` are void, because a cleaning has subtracted them from
-    /// the rollup itself. Queries must not subtract them again.
+    /// The serials for which its `corrections` have already been subtracted from the rollup.
     #[serde(default, skip_serializing_if = "is_default")]
     pub void_corrections: Ranges,
     /// The open deletions that need no change to any of its blocks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub purged_of: Vec<BlockId>,
-    /// The deletions of `purged_of` whose traces are in no section, except perhaps `corrections`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub swept_of: Vec<BlockId>,
-    /// The deletions of `swept_of` whose traces are not in `corrections` either.
+    /// The deletions of `purged_of` whose traces are in no section.
     #[serde(default, skip_serializing_if = "is_default")]
     pub clean_of: Vec<BlockId>,
 }
@@ -264,6 +261,27 @@ pub struct Tables {
     /// The counts of the spans that were dropped when the segment's blocks were made by downsampling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discarded: Option<DiscardedTables>,
+    /// The counts of the same spans [by names](DiscardedBy::Names), or those of a converted rollup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discarded_names: Option<DiscardedTables>,
+    /// True if a segment merge has counted them after the day on which the blocks arrived. Small blocks no
+    /// longer grow then, so the tables count them too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_final: bool,
+}
+
+/// The dimensions by which [`DiscardedTables`] count spans.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiscardedBy {
+    /// The built-in and the listed attributes, within a cardinality budget.
+    Attributes,
+    /// The service, the span name, the kind, the status and whether the span is a root, without a budget.
+    Names,
+}
+
+impl DiscardedBy {
+    /// Both, in the order in which queries try them.
+    pub const ALL: [Self; 2] = [Self::Attributes, Self::Names];
 }
 
 /// The span table of a segment.
@@ -335,6 +353,8 @@ impl Tables {
             calls: None,
             spans: Some(SpanTable::default()),
             discarded: None,
+            discarded_names: None,
+            is_final: false,
         }
     }
 
@@ -360,8 +380,17 @@ impl IndexSegment {
     }
 
     /// Returns the tables of discarded spans, if it has some that this program reads.
-    pub fn discarded_tables(&self) -> Option<&DiscardedTables> {
-        self.tables.as_ref().filter(|tables| tables.is_readable())?.discarded.as_ref()
+    pub fn discarded_tables(&self, by: DiscardedBy) -> Option<&DiscardedTables> {
+        let tables = self.tables.as_ref().filter(|tables| tables.is_readable())?;
+        match by {
+            DiscardedBy::Attributes => tables.discarded.as_ref(),
+            DiscardedBy::Names => tables.discarded_names.as_ref(),
+        }
+    }
+
+    /// Returns true if it has tables of discarded spans, by any dimensions.
+    pub fn has_discarded_tables(&self) -> bool {
+        DiscardedBy::ALL.into_iter().any(|by| self.discarded_tables(by).is_some())
     }
 
     /// Returns the call table, if it has one that this program reads.
@@ -376,28 +405,28 @@ impl IndexSegment {
     }
 
     /// Returns true if it is the origin of spans that downsampling has dropped. Then it is primary data:
-    /// its rollup counts these spans, and their [`DiscardedTables`] are valid only together with it.
+    /// their [`DiscardedTables`] are valid only together with it.
     pub fn counts_downsampled(&self) -> bool {
         (self.rollup.is_some() || self.stage_nanos == 0)
             && !self.is_cut
             && !self.downsampled.without(&self.uncounted).is_empty()
     }
 
+    /// Returns true if it is cut, and has or had original blocks. These may be indexed again, so no count of
+    /// spans that were discarded from them may be used.
+    pub fn is_cut_origin(&self) -> bool {
+        self.is_cut && self.stage_nanos == 0
+    }
+
     /// Returns true if indexing its blocks again would turn exact counts into estimates.
     pub fn is_irreplaceable(&self) -> bool {
-        self.counts_downsampled() || self.has_weights || self.discarded_tables().is_some()
+        self.counts_downsampled() || self.has_weights || self.has_discarded_tables()
     }
 
     /// Returns true if a block has arrived within its arrival times.
     pub fn may_have(&self, block: &BlockMeta) -> bool {
         let arrivals = self.first_arrival_unix_nano..=self.last_arrival_unix_nano;
         block.tempo.is_none() && arrivals.contains(&block.created_unix_nano)
-    }
-
-    /// Returns true if `serial` is one of its own, and if queries still use the counts that its
-    /// rollup had for that block.
-    pub fn still_counts(&self, serial: u64) -> bool {
-        self.rollup.is_some() && self.accounts_for(serial)
     }
 
     /// Returns true if `serial` is one of its own, and no loss or repair has made its counts uncertain.
@@ -521,24 +550,31 @@ impl Manifest {
     }
 
     /// Returns the Unix seconds in which the [`DiscardedTables`] and the retained spans may not add up to the
-    /// spans that were sent. Each downsampled block must be in such tables, and neither its segment nor
-    /// theirs may have lost anything since.
-    pub fn unaccounted_seconds(&self) -> Ranges {
-        let whole = || self.segments.iter().filter(|it| !it.is_cut);
-        let downsampled: Ranges = whole()
-            .flat_map(|it| it.downsampled.without(&it.uncounted).ranges().to_vec())
-            .collect();
-        let counted: Ranges = whole()
-            .filter_map(|it| it.discarded_tables())
-            .flat_map(|it| it.serials.ranges().to_vec())
-            .collect();
+    /// spans that were sent. Each downsampled block must be in such tables, and its origin must be intact.
+    /// The loss of a retained block costs only its own spans.
+    pub fn unaccounted_seconds(&self, by: DiscardedBy) -> Ranges {
+        let mut downsampled = Ranges::default();
+        let mut counted = Ranges::default();
+        for segment in self.segments.iter().filter(|it| !it.is_cut_origin()) {
+            downsampled = downsampled.with(&match segment.stage_nanos {
+                0 => segment.downsampled.without(&segment.uncounted),
+                _ => segment.downsampled.clone(),
+            });
+            if let Some(tables) = segment.discarded_tables(by) {
+                counted = counted.with(&tables.serials);
+            }
+        }
+        if by == DiscardedBy::Names {
+            for segment in self.segments.iter().filter(|it| it.has_old_counts()) {
+                counted = counted.with(&self.serials_in_old_counts(segment));
+            }
+        }
         let is_unaccounted = |it: &&Arc<IndexSegment>| {
-            let has_lost = it.is_cut || !it.uncounted.is_empty();
-            has_lost && (it.stage_nanos > 0 || it.has_weights || !it.downsampled.is_empty())
+            !it.downsampled.without(&downsampled).is_empty()
                 || it.has_gaps && it.serials.is_empty()
                 || !it.downsampled.without(&counted).is_empty()
                 || it
-                    .discarded_tables()
+                    .discarded_tables(DiscardedBy::Attributes)
                     .is_some_and(|own| !own.serials.without(&downsampled).is_empty())
         };
         self.segments
@@ -604,13 +640,7 @@ impl Manifest {
 
     fn retain_cleanings(&mut self, keep: impl Fn(&BlockId) -> bool) {
         for segment in &mut self.segments {
-            if !segment
-                .purged_of
-                .iter()
-                .chain(&segment.swept_of)
-                .chain(&segment.clean_of)
-                .all(&keep)
-            {
+            if !segment.purged_of.iter().chain(&segment.clean_of).all(&keep) {
                 Arc::make_mut(segment).retain_deletions(&keep);
             }
         }

@@ -17,7 +17,7 @@
 //! | `quick` | makes a view from markers |
 //! | `overview` | does so for the rules of many tenants with one listing |
 //! | `reconciliation` | compares the folder with the manifest |
-//! | `fallback` | keeps the rollups of downsampled days in use until a manifest is repaired |
+//! | `fallback` | keeps the counts of downsampled days in use until a manifest is repaired |
 //! | `unreadable` | finds the blocks of segments that are unreadable or archived |
 //! | `screening` | withholds blocks that reappear with erased traces |
 //! | `deletions`, `erasures` | find the open deletions, and the finished ones |
@@ -90,7 +90,7 @@ pub struct Reconciliation {
     pub is_replica: bool,
     /// True if the manifest or one of its segments is corrupt or missing, and has no sound replica.
     pub is_corrupt: bool,
-    /// The segments whose rollups count the spans of an unindexed block.
+    /// The segments whose discarded spans include those of an unindexed block.
     pub counting_twice: Vec<BlockId>,
     /// The serials of the indexed blocks that were marked, replaced or deleted, ascending.
     pub gone: Vec<u64>,

@@ -1,9 +1,9 @@
 //! Replicas, `@catalog/replicas/<tenant>/`: second copies of the parts of the catalog that cannot be
 //! rebuilt from blocks.
 //!
-//! After downsampling, only rollups and the tables of discarded spans know the exact counts. They are right
-//! only together with the manifest, with the segments that correct a rollup, and with the segments that
-//! name the origin of each block. A tenant that is not downsampled has no replicas.
+//! After downsampling, only the tables of discarded spans know the exact counts. They are right only together
+//! with the manifest, with the segments that name the origin of each block, and with those that hide their rows.
+//! A tenant that is not downsampled has no replicas.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -62,15 +62,13 @@ pub async fn list_replicas(store: &dyn ObjectStore, tenant: &TenantId) -> Result
 pub fn needing_replicas(manifest: &Manifest, next: Option<BlockId>) -> Vec<Arc<IndexSegment>> {
     let is_primary = |segment: &IndexSegment| {
         segment.counts_downsampled()
-            || next == Some(segment.id)
-                && (segment.rollup.is_some() || segment.stage_nanos == 0)
-                && !segment.is_cut
+            || next == Some(segment.id) && segment.stage_nanos == 0 && !segment.is_cut
     };
     if !manifest.segments.iter().any(|segment| is_primary(segment)) {
         return Vec::new();
     }
     let is_core = |segment: &IndexSegment| {
-        is_primary(segment) || segment.has_weights || segment.discarded_tables().is_some()
+        is_primary(segment) || segment.has_weights || segment.has_discarded_tables()
     };
     let core = manifest.segments.iter().filter(|segment| is_core(segment));
     let serials: Ranges = core.flat_map(|segment| segment.serials.ranges().to_vec()).collect();

@@ -71,7 +71,6 @@ pub mod pace;
 pub mod planner;
 pub mod read_ahead;
 pub mod required;
-mod rollup_scan;
 pub mod run_metrics;
 pub mod run_search;
 mod sampled_blocks;

@@ -9,9 +9,8 @@
 //! the store is slow to answer, most of its row groups have their own observer even if their series
 //! are not cached, so that they can also be read at the same time.
 //!
-//! Three things spare indexed blocks. [Rollup tables](super::table_scan) leave only the seconds that
-//! they do not cover. If [rollups](super::rollup_scan) can answer the query, their
-//! blocks are read only for the minutes that a step cuts. Otherwise the query may ask for a
+//! Two things spare indexed blocks. [Rollup tables](super::table_scan) leave only the seconds that
+//! they do not cover. Otherwise the query may ask for a
 //! [sample](super::sampled_blocks) of the row groups.
 //!
 //! The scan also reports [gaps](super::metrics_gaps) that downsampling has left.
@@ -50,7 +49,6 @@ use skein_source::{
     split::all_columns,
     stats::ScanMetrics,
 };
-use skein_summary::rollup::RollupQuery;
 use skein_traceql::{FieldExpr, MetricsFunction};
 
 pub use self::running::row_groups_in;
@@ -86,8 +84,6 @@ pub struct MetricsWork {
     function: MetricsFunction,
     intervals: Intervals,
     detail: Detail,
-    /// None if rollups cannot answer the query.
-    rollup: Option<Arc<RollupQuery>>,
     indexed: Arc<IndexedPlan>,
     /// The number of row groups that each one of `sources` stands for. Above 1 only in a scan batch.
     factor: u64,
@@ -105,9 +101,7 @@ impl MetricsWork {
         detail: Detail,
     ) -> Self {
         let pipeline: SpansetPipeline = pipeline.into();
-        let rollup = RollupQuery::of(pipeline.pipeline(), &function, intervals, &detail);
-        let (rollup, indexed) = (rollup.map(Arc::new), Arc::default());
-        Self { sources, pipeline, function, intervals, detail, rollup, indexed, factor: 1 }
+        Self { sources, pipeline, function, intervals, detail, indexed: Arc::default(), factor: 1 }
     }
 
     /// Returns the pipeline, with the order and method of its filters.
@@ -207,9 +201,6 @@ impl ScanWork for MetricsWork {
         if let Some(tables) = self.tables() {
             return tables.keep_uncovered(block);
         }
-        if let Some(minutes) = self.rolled_up(block) {
-            return block.visible.block.times.meets(minutes.cut_seconds());
-        }
         match (self.stride(), self.sources.indexed()) {
             (stride @ 2.., Some(part)) => keep_sample(block, part, stride),
             _ => true,
@@ -217,9 +208,10 @@ impl ScanWork for MetricsWork {
     }
 
     fn advice(&self) -> String {
-        let is_rolled_up = self.rollup().is_some() || self.tables().is_some();
         let hint = match self.detail.sample {
-            _ if is_rolled_up => "Use a step of whole minutes, or shorten the time range",
+            _ if self.tables().is_some() => {
+                "Use a step of whole minutes, or shorten the time range"
+            }
             _ if !takes_weights(&self.function) => "Shorten the time range",
             None => "Add with(sample=true), or shorten the time range",
             Some(_) => "Read a smaller sample, or shorten the time range",

@@ -5,6 +5,7 @@
 //! plan: it may depend on the query and on the [`IndexedPart`], but not on the number of the shard.
 
 mod discarded;
+mod migration;
 mod reads;
 mod series;
 mod span_pages;
@@ -34,37 +35,19 @@ use skein_source::{
     indexed::{ChosenBlock, IndexedPart, Required, seconds_of},
     set::SourceSet,
 };
-use skein_summary::{
-    rollup::QueriedMinutes,
-    tables::{
-        ChunkParts, Cover, Demand, Member, OrScan, ResourceKeys, RowQuery, StoredChunk,
-        TableDirectory, TableQuery, TableReader, absent_from_spans,
-    },
+use skein_summary::tables::{
+    ChunkParts, Cover, Demand, Member, OrScan, ResourceKeys, RowQuery, StoredChunk, TableDirectory,
+    TableQuery, TableReader, absent_from_spans,
 };
 
-use self::span_pages::SpanPages;
 pub(crate) use self::{discarded::DiscardedScan, series::TableSeries};
-use super::{rollup_scan::rollup_rows, scan::Partition};
+use self::{discarded::Unweighted, span_pages::SpanPages};
+use super::scan::Partition;
 
 /// Tables with so few rows are read even if they spare no row group.
 const CHEAP_ROWS: u64 = 10_000;
-/// An estimate of how many spans one row of the section `rollup` stands for.
-const SPANS_PER_ROLLUP_ROW: u64 = 100;
-/// A rollup with so few rows is always cheap enough.
-const SMALL_ROLLUP_ROWS: u64 = 100_000;
-const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
 /// The name under which memory is reserved.
 const HELD: &str = "rollup table rows";
-
-/// How indexed blocks are read if tables are not used.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Alternative<'a> {
-    /// The section `rollup` answers for the blocks that it counts, except in the minutes that an end of
-    /// an interval cuts.
-    Rollup(&'a QueriedMinutes),
-    Sample(Sample),
-    Scan,
-}
 
 /// The inputs of a plan.
 struct Planning<'a> {
@@ -73,8 +56,7 @@ struct Planning<'a> {
     /// The window of the scan, and its conditions for the index.
     seconds: Range<u64>,
     required: &'a Required,
-    /// The seconds in which downsampled spans count without their weights.
-    unweighted: Ranges,
+    unweighted: Unweighted,
     /// Takes the longest trace of a segment, in nanoseconds.
     demand: &'a (dyn Fn(u64) -> Demand + Sync),
 }
@@ -120,7 +102,7 @@ struct CoveredSegment {
 }
 
 impl TableScan {
-    /// Returns a reason if tables would cost more than the `alternative`. Cost: two rounds of requests for
+    /// Returns a reason if tables would cost more than a scan, or than the `sample`. Cost: two rounds of requests for
     /// sections that are not cached. Errors: those of index segments.
     pub(super) async fn plan(
         sources: &SourceSet,
@@ -128,7 +110,7 @@ impl TableScan {
         query: &TableQuery,
         intervals: Intervals,
         required: &Required,
-        alternative: Alternative<'_>,
+        sample: Option<Sample>,
         discarded: Option<&DiscardedScan>,
     ) -> Result<OrScan<Self>> {
         let unused = || UNUSED_TABLES.to_owned();
@@ -137,55 +119,17 @@ impl TableScan {
         within.retain(|it| it.times.overlaps(&seconds));
         let mut usable = within.clone();
         usable.retain(|it| is_usable(it) && has_tables(it));
-        let has_rollup = matches!(alternative, Alternative::Rollup(_));
-        // Here the section `rollup` counts the spans that downsampling has dropped.
-        let is_downsampled = within
-            .iter()
-            .filter(|it| !it.is_cut)
-            .any(|it| it.has_weights || it.has_gaps || !it.downsampled.is_empty());
-        if usable.is_empty() || has_rollup && is_downsampled {
+        if usable.is_empty() {
             return Ok(Err(unused()));
         }
         let (all, is_within) =
             (part.all_segments(), |it: &IndexedBlock| it.times.overlaps(&seconds));
         let blocks =
             sources.segments()?.visible(sources.tenant(), &all, &within, &is_within).await?;
-        let (mut spans, mut row_groups, mut not_in_rollup) = (0_u64, 0_u64, 0_u64);
-        let mut cut_spans = 0_u64;
-        for block in blocks {
-            spans += block.block.meta.total_spans;
-            row_groups += u64::from(block.block.meta.row_groups);
-            not_in_rollup += if block.in_rollup { 0 } else { block.block.meta.total_spans };
-            if let Alternative::Rollup(minutes) = alternative
-                && block.in_rollup
-                && block.block.times.meets(minutes.cut_seconds())
-            {
-                cut_spans += block.block.meta.total_spans;
-            }
-        }
-        // Scanning a few spans is cheaper than reading the directories.
-        if cut_spans > CHEAP_ROWS {
-            not_in_rollup += cut_spans;
-        }
-        let (mut rows_of_rollup, mut is_large) = (spans / SPANS_PER_ROLLUP_ROW, false);
-        // Keep rules force a rollup, even if it has nearly as many rows as spans.
-        if let Alternative::Rollup(minutes) = alternative
-            && spans > SMALL_ROLLUP_ROWS
-        {
-            let rows = rollup_rows(sources, part, minutes).await?;
-            if rows > SMALL_ROLLUP_ROWS.max(2 * rows_of_rollup) {
-                (rows_of_rollup, is_large) = (rows, true);
-            }
-        }
-        if has_rollup
-            && !is_large
-            && not_in_rollup <= rows_of_rollup
-            && intervals.step() < HOUR_NANOS
-        {
-            return Ok(Err(unused()));
-        }
+        let spans: u64 = blocks.iter().map(|it| it.block.meta.total_spans).sum();
+        let row_groups: u64 = blocks.iter().map(|it| u64::from(it.block.meta.row_groups)).sum();
         let demand = &|longest_nanos| query.demand(longest_nanos);
-        let unweighted = discarded.map(|it| it.exact.clone()).unwrap_or_default();
+        let unweighted = discarded.map(|it| it.unweighted.clone()).unwrap_or_default();
         let scan = Self::of(
             Planning { sources, part, seconds, required, unweighted, demand },
             usable,
@@ -200,14 +144,8 @@ impl TableScan {
         let scanned = (spans + scan.pages.left_spans)
             .saturating_sub(of_aggregated + scan.pages.offered_spans);
         let cost = scanned + rows + scan.pages.cost;
-        let is_cheaper = match alternative {
-            Alternative::Rollup(_) => cost < not_in_rollup + rows_of_rollup,
-            Alternative::Sample(sample) => match sample.stride_for(row_groups) {
-                1 => true,
-                stride => cost <= spans / stride,
-            },
-            Alternative::Scan => true,
-        };
+        let stride = sample.map_or(1, |sample| sample.stride_for(row_groups));
+        let is_cheaper = stride == 1 || cost <= spans / stride;
         Ok(is_cheaper.then_some(scan).ok_or_else(unused))
     }
 
@@ -233,7 +171,7 @@ impl TableScan {
                 part,
                 seconds,
                 required,
-                unweighted: Ranges::default(),
+                unweighted: Unweighted::default(),
                 demand: &|_| query.demand(),
             },
             within,
@@ -348,7 +286,7 @@ fn has_tables(segment: &IndexSegment) -> bool {
     segment.table_directory().or(segment.span_directory()).is_some()
 }
 
-/// Unlike its rollup, the tables of a cut segment stay usable: they know which rows they count.
+/// The tables of a cut segment stay usable: they know which rows they count.
 fn is_usable(segment: &IndexSegment) -> bool {
     segment.totals.blocks > 0
 }

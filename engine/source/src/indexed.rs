@@ -16,7 +16,7 @@ use skein_base::{error::Result, tenant::TenantId, time::Window};
 use skein_blocks::native::index::RowGroup;
 use skein_catalog::{
     BlockMeta,
-    manifest::{IndexSegment, Manifest},
+    manifest::{DiscardedBy, IndexSegment, Manifest},
     ranges::Ranges,
     segment::{IndexSegments, IndexedBlock, IndexedColumn, Posting, VisibleBlock, trace_hash},
 };
@@ -65,9 +65,8 @@ pub struct IndexedPart {
     /// The rows of the split traces that the query merges, and the duplicates of oversized ones. By
     /// serial. No index segment hides them.
     pub taken: BTreeMap<u64, Ranges>,
-    /// The [`Manifest::unaccounted_seconds`].
-    #[serde(default)]
-    pub unaccounted: Ranges,
+    /// The [`Manifest::unaccounted_seconds`], for each of [`DiscardedBy::ALL`].
+    pub unaccounted: [Ranges; 2],
     /// The [`Manifest::expired_until_unix_nano`].
     pub expired_until_unix_nano: u64,
 }
@@ -137,7 +136,7 @@ impl IndexedPart {
             others,
             shard: (0, 1),
             taken,
-            unaccounted: manifest.unaccounted_seconds(),
+            unaccounted: DiscardedBy::ALL.map(|by| manifest.unaccounted_seconds(by)),
             expired_until_unix_nano: manifest.expired_until_unix_nano,
         })
     }

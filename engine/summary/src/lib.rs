@@ -8,18 +8,19 @@
 //! | [`columns`] | the attributes that SQL shows as columns |
 //! | [`names`] | attribute names, and their values |
 //! | `scalars` | visits the single values of attributes |
-//! | [`rollup`] | counts of spans per minute, which outlive downsampled blocks |
+//! | `bytes`, `stored_value` | the encoding of numbers and values in tables |
 //! | [`tables`] | counts and durations by many dimensions, at several resolutions |
 //! | [`calls`] | counts of calls between services, per row group |
 
 pub mod attributes;
+mod bytes;
 pub mod calls;
 pub mod columns;
 pub mod names;
 #[cfg(test)]
 mod random_blocks;
-pub mod rollup;
 mod scalars;
+mod stored_value;
 pub mod substrings;
 pub mod tables;
 pub mod values;

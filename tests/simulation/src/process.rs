@@ -241,11 +241,10 @@ pub fn ingester(
 
 pub fn compactor(parts: SchedulerParts, own: &Settings, stop: watch::Receiver<bool>) -> Scheduler {
     let SchedulerParts { store, catalog, clock, settings, metrics, .. } = parts.clone();
-    // With the usual share, segments of a few spans would have no rollups.
+    // With the usual limits, segments of a few spans would have no rollup tables.
     let limits = JobLimits {
         split_spans: own.whole_spans_max,
         settled_spans: 3,
-        rollup_fraction: 1e9,
         tables: TableLimits::ALWAYS,
         ..JobLimits::of(&settings)
     };

@@ -57,7 +57,7 @@ pub struct Compactors {
     pub own: TenantCompaction,
     pub is_cluster: bool,
     pub is_disk_full: bool,
-    pub rollup_fraction: f64,
+    pub tables: TableLimits,
     pub witness: Option<skein_catalog::witness::Witness>,
     pub processes: Arc<dyn Processes>,
 }
@@ -87,7 +87,7 @@ impl Compactors {
             own,
             is_cluster: false,
             is_disk_full: false,
-            rollup_fraction: 1e9,
+            tables: TableLimits::ALWAYS,
             witness: None,
             processes: Arc::new(NoProcesses),
         }
@@ -116,11 +116,7 @@ impl Compactors {
     pub fn start_on(&self, store: Arc<dyn ObjectStore>) -> Process {
         let (catalog, clock, registry) = (new_catalog(), self.clock.clone(), Registry::new());
         let (poller, settings) = (Arc::new(poller(&store, &catalog)), self.settings.clone());
-        let limits = JobLimits {
-            rollup_fraction: self.rollup_fraction,
-            tables: TableLimits::ALWAYS,
-            ..JobLimits::of(&settings)
-        };
+        let limits = JobLimits { tables: self.tables, ..JobLimits::of(&settings) };
         let metrics = Arc::new(CompactionMetrics::new(&registry).unwrap());
         let runner =
             JobRunner::new(store.clone(), catalog.clone(), clock.clone(), limits, metrics.clone());
@@ -178,7 +174,7 @@ impl Compactors {
             .daily("{ resource.env = `x` || name != `` } | count_over_time() by (status)")
             .await;
         if is_exact && of_tables.1 {
-            assert_eq!(of_tables.0, counts, "rollup tables and rollups disagree");
+            assert_eq!(of_tables.0, counts, "the tables of services and of operations disagree");
         }
         counts
     }

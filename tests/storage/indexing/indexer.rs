@@ -41,10 +41,10 @@ impl Habits {
     /// Keeps all blocks, and keeps them apart.
     pub const PLAIN: Self =
         Self { merges: false, retention: Duration::ZERO, limits: |_| (), attributes: &[] };
-    /// Makes rollups, rollup tables and several patches of a few dozen spans.
+    /// Makes rollup tables and several patches of a few dozen spans.
     pub const TINY: Self = Self {
         limits: |limits| {
-            (limits.rollup_fraction, limits.patch_spans) = (1e9, 24);
+            limits.patch_spans = 24;
             limits.tables = TableLimits::ALWAYS;
         },
         ..Self::PLAIN

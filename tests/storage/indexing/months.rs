@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 use skein_base::time::intervals::Intervals;
 use skein_catalog::{deletions::Action, manifest::manifest_path, segment::segment_path};
-use skein_compact::{TenantCompaction, restore::Restore};
+use skein_compact::{TenantCompaction, jobs::TableLimits, restore::Restore};
 use skein_query::{MetricsRequest, QueryService};
 use skein_spans::{
     sample_rate::SampleRate,
@@ -57,16 +57,13 @@ impl Month {
         (month, process)
     }
 
-    /// Indexes two days before the tenant has rules, and so without rollups. Then downsamples them.
-    async fn without_rollups(first_share: f64) -> (Self, Process) {
+    /// Indexes two days before the tenant has rules. Then downsamples them.
+    async fn with_later_rules(first_share: f64) -> (Self, Process) {
         let with_tier = |own: TenantCompaction| TenantCompaction {
             rollup_attributes: vec!["tier".into()],
             ..own
         };
-        let world = Compactors {
-            rollup_fraction: 0.0,
-            ..Compactors::new(with_tier(keeping(3 * DAY, &[])))
-        };
+        let world = Compactors::new(with_tier(keeping(3 * DAY, &[])));
         let (before, mut month) = (world.start(), Self { world, sent: Vec::new() });
         for traces in [1..TRACES_PER_DAY, TRACES_PER_DAY..2 * TRACES_PER_DAY] {
             month.send(traces, 1).await;
@@ -77,11 +74,7 @@ impl Month {
         let process = month.world.start();
         assert_eq!(process.pass(4 * DAY).await, 0);
         let segments = month.world.manifest().await.segments;
-        assert!(
-            segments
-                .iter()
-                .all(|it| it.rollup.is_none() && (it.stage_nanos > 0 || it.totals.blocks == 0))
-        );
+        assert!(segments.iter().all(|it| it.stage_nanos > 0 || it.totals.blocks == 0));
         (month, process)
     }
 
@@ -126,7 +119,6 @@ impl Month {
             exact.push(is_exact);
         }
         if exact[0] {
-            // The per-minute rollup answers this query if there is one.
             let (found, is_exact) = self.world.daily("{ } | count_over_time() by (name)").await;
             assert_eq!((found.values().sum::<f64>(), is_exact), (self.sent.len() as f64, true));
         }
@@ -151,7 +143,7 @@ fn thirty_days_in_two_stages_are_exact_and_other_attributes_are_called_estimates
 #[test]
 fn late_spans_and_deletions_keep_the_counts_exact() {
     wait(async {
-        for (mut month, process) in [Month::of(2).await, Month::without_rollups(0.5).await] {
+        for (mut month, process) in [Month::of(2).await, Month::with_later_rules(0.5).await] {
             month.send(1..TRACES_PER_DAY, 2).await;
             assert_eq!(month.exact().await, [true; 4], "unindexed");
             process.run_indexing().await;
@@ -169,7 +161,7 @@ fn late_spans_and_deletions_keep_the_counts_exact() {
 #[test]
 fn a_mask_removes_the_values_of_discarded_spans() {
     wait(async {
-        for (month, process) in [Month::of(2).await, Month::without_rollups(0.5).await] {
+        for (month, process) in [Month::of(2).await, Month::with_later_rules(0.5).await] {
             let traces = Vec::from_iter(month.world.search("{ }").await.into_keys());
             let id = request(
                 &month.world,
@@ -195,7 +187,7 @@ fn a_mask_removes_the_values_of_discarded_spans() {
 #[test]
 fn replicas_and_backups_have_the_counts_and_a_rollback_makes_them_estimates() {
     wait(async {
-        for (mut month, process) in [Month::of(2).await, Month::without_rollups(0.5).await] {
+        for (mut month, process) in [Month::of(2).await, Month::with_later_rules(0.5).await] {
             for segment in month.world.manifest().await.segments {
                 month.world.store.delete(&segment_path(&tenant(), segment.id)).await.unwrap();
             }
@@ -220,7 +212,7 @@ fn replicas_and_backups_have_the_counts_and_a_rollback_makes_them_estimates() {
 
             let mut manifest = world.manifest().await;
             let segment =
-                manifest.segments.iter_mut().find(|it| it.discarded_tables().is_some()).unwrap();
+                manifest.segments.iter_mut().find(|it| it.has_discarded_tables()).unwrap();
             Arc::make_mut(segment).tables = None;
             world
                 .store
@@ -236,7 +228,7 @@ fn replicas_and_backups_have_the_counts_and_a_rollback_makes_them_estimates() {
 fn a_rule_that_keeps_every_trace_makes_no_estimate() {
     const QUERY: &str = "{ traceDuration > 0 } | count_over_time()";
     wait(async {
-        let (mut month, process) = Month::without_rollups(1.0).await;
+        let (mut month, process) = Month::with_later_rules(1.0).await;
         month.send(1..5, 2).await;
         process.run_indexing().await;
         let (found, is_exact) = month.world.daily(QUERY).await;
@@ -262,9 +254,9 @@ fn retained_spans_come_from_the_span_table_unless_they_need_their_weights() {
 }
 
 #[test]
-fn a_rollup_of_later_blocks_hides_no_discarded_spans() {
+fn blocks_from_before_and_after_the_first_rule_are_counted_alike() {
     wait(async {
-        let world = Compactors { rollup_fraction: 0.0, ..Compactors::new(keeping(3 * DAY, &[])) };
+        let world = Compactors::new(keeping(3 * DAY, &[]));
         let mut month = Month { world, sent: Vec::new() };
         for traces in [1..30, 30..60] {
             month.send(traces, 1).await;
@@ -274,7 +266,29 @@ fn a_rollup_of_later_blocks_hides_no_discarded_spans() {
         }
         assert_eq!(month.world.start().pass(8 * DAY).await, 0);
         let segments = month.world.manifest().await.segments;
-        assert!(segments.iter().any(|it| it.rollup.is_some() && it.downsampled.count() == 2));
+        assert!(segments.iter().any(|it| it.downsampled.count() == 2));
         assert_eq!(month.exact().await, [true, true, true, false]);
+    });
+}
+
+#[test]
+fn counts_by_name_stay_exact_for_a_service_beyond_the_cardinality_budget() {
+    wait(async {
+        let rules = keeping(2 * DAY, &[("{ }", 6 * DAY, 0.5), ("{ }", 40 * DAY, 0.1)]);
+        let tables = TableLimits { service_keys_max: 8, ..TableLimits::ALWAYS };
+        let world = Compactors { tables, ..Compactors::new(rules) };
+        let span = |trace: u128| {
+            let name = format!("GET /{}", trace % 50);
+            otlp::span(trace.to_be_bytes(), 1, 0, &name, start_of(trace % 7), 1_000)
+        };
+        world.write(&[otlp::request("shop", (1..=200).map(span).collect())]).await;
+        let process = world.start();
+        for stage in 1..=2 {
+            assert_eq!(process.pass(4 * DAY).await, 0);
+            assert!(world.search("{ }").await.len() < 140);
+            let (found, is_exact) = world.daily("{ } | count_over_time() by (name)").await;
+            let counts: Vec<f64> = found.into_values().collect();
+            assert_eq!((counts, is_exact), (vec![4.0; 50], true), "stage {stage}");
+        }
     });
 }

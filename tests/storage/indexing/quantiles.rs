@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use skein_base::time::intervals::Intervals;
-use skein_compact::TenantCompaction;
+use skein_compact::{TenantCompaction, jobs::TableLimits};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     common::v1::any_value::Value::{DoubleValue, StringValue},
@@ -44,7 +44,7 @@ type Quantiles = BTreeMap<(String, usize, u64), f64>;
 
 fn sample(shape: &str, random: &mut Random) -> Vec<u64> {
     let usual = MILLI + random.below(400 * MILLI);
-    let count = if shape == "tiny" { 1 + random.below(5) } else { 50 + random.below(250) };
+    let count = if shape == "tiny" { 1 + random.below(5) } else { 100 + random.below(200) };
     let duration = |_| match shape {
         "constant" => usual,
         "two peaks" if random.one_in(16) => 5 * SECOND,
@@ -153,26 +153,31 @@ fn quantiles_match_exact_percentiles_in_every_storage_state() {
         };
         compare("live and flushed", &*TestCluster::start(vec![first], vec![second]).await).await;
 
-        let rules = keeping(3 * DAY, &[("{ }", 7 * DAY, 0.5), ("{ }", 40 * DAY, 0.1)]);
-        let world =
-            Compactors::new(TenantCompaction { rollup_attributes: vec!["amount".into()], ..rules });
-        let process = world.start();
-        world.write(&parts[0]).await;
-        process.run_indexing().await;
-        world.write(&parts[1]).await;
-        compare("partly indexed", &world.engine().await).await;
-        process.run_indexing().await;
-        assert_eq!(compare("indexed", &world.engine().await).await, 0);
+        // Under the default limits this is a small tenant, which is scanned until its day has ended.
+        for tables in [TableLimits::ALWAYS, TableLimits::DEFAULT] {
+            let is_small = tables == TableLimits::DEFAULT;
+            let rules = keeping(3 * DAY, &[("{ }", 7 * DAY, 0.5), ("{ }", 40 * DAY, 0.1)]);
+            let own = TenantCompaction { rollup_attributes: vec!["amount".into()], ..rules };
+            let world = Compactors { tables, ..Compactors::new(own) };
+            let process = world.start();
+            world.write(&parts[0]).await;
+            process.run_indexing().await;
+            world.write(&parts[1]).await;
+            compare("partly indexed", &world.engine().await).await;
+            process.run_indexing().await;
+            assert_eq!(compare("indexed", &world.engine().await).await > 0, is_small);
 
-        let mut traces: usize = samples.values().map(Vec::len).sum();
-        assert_eq!(process.pass(2 * DAY).await, 0);
-        assert_eq!(compare("merged", &world.engine().await).await, 0);
-        for (state, time) in [("downsampled", 3 * DAY), ("downsampled again", 5 * DAY)] {
-            assert_eq!(process.pass(time).await, 0);
-            let stored = world.manifest().await.totals().spans as usize;
-            assert!(stored < traces * 2 / 3, "{state}: {stored} of {traces} spans are left");
-            traces = stored;
-            compare(state, &world.engine().await).await;
+            let mut traces: usize = samples.values().map(Vec::len).sum();
+            assert_eq!(process.pass(2 * DAY).await, 0);
+            assert!(compare("merged", &world.engine().await).await == 0 || is_small);
+            assert_eq!(ask(&world.engine().await, "duration").await.1.row_groups, 0);
+            for (state, time) in [("downsampled", 3 * DAY), ("downsampled again", 5 * DAY)] {
+                assert_eq!(process.pass(time).await, 0);
+                let stored = world.manifest().await.totals().spans as usize;
+                assert!(stored < traces * 2 / 3, "{state}: {stored} of {traces} spans are left");
+                traces = stored;
+                compare(state, &world.engine().await).await;
+            }
         }
     });
 }

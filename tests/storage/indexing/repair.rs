@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use skein_base::time::intervals::Intervals;
 use skein_catalog::{
-    manifest::{IndexSegment, manifest_path},
+    manifest::{DiscardedBy, IndexSegment, manifest_path},
     meta::{DATA_NAME, META_NAME, mark_compacted, read_meta},
     segment::segment_path,
 };
@@ -100,8 +100,8 @@ async fn archive(merges: bool) -> Compactors {
 
 /// Returns the places in which a flip can hit each section of an index segment.
 fn sections(segment: &IndexSegment) -> Vec<(u64, u64)> {
-    let plain =
-        [Some(segment.blocks), segment.hidden, segment.names, segment.rollup, segment.corrections];
+    let discarded = segment.discarded_tables(DiscardedBy::Attributes).map(|it| it.directory);
+    let plain = [Some(segment.blocks), segment.hidden, segment.names, discarded];
     let postings = segment.traces.iter().map(|part| &part.postings).chain(&segment.values);
     let plain = plain.into_iter().flatten().map(|it| (it.offset, it.bytes));
     plain.chain(postings.map(|it| (it.offset, it.bytes))).filter(|(_, bytes)| *bytes > 0).collect()
@@ -208,7 +208,7 @@ fn a_corrupt_rollup_is_found_before_its_blocks_are_downsampled() {
         world.write(&[spans(1..=100, 1)]).await;
         world.start().pass(DAY).await;
         let segment = world.manifest().await.segments[0].clone();
-        let at = segment.rollup.unwrap().offset - 1;
+        let at = segment.table_directory().unwrap().offset - 1;
         damage(&world, &segment_path(&tenant(), segment.id), Damage::Flip(at)).await;
         world.start().pass(5 * DAY).await;
         assert_eq!((total(&world).await, world.search("{ }").await.len()), (100., 10));
@@ -433,7 +433,7 @@ fn a_lost_block_costs_only_its_own_counts() {
         process.pass(5 * DAY).await;
         assert_eq!((total(&world).await, world.search("{ }").await.len()), (100., 10));
 
-        // Now the rollup is all that is left of a downsampled block, until a copy comes back.
+        // Now only the discarded spans are left of a downsampled block, until a copy comes back.
         let folders: BTreeSet<String> = world
             .objects(DATA_NAME)
             .await
@@ -444,7 +444,7 @@ fn a_lost_block_costs_only_its_own_counts() {
         let backup = world.objects(folders.first().unwrap()).await;
         remove(&world, folders.first().unwrap()).await;
         process.run_indexing().await;
-        assert_eq!((world.counts().await.values().sum::<f64>(), process.metric(LOST)), (100., 1.));
+        assert_eq!((world.counts().await.values().sum::<f64>(), process.metric(LOST)), (90., 1.));
         for (path, bytes) in backup {
             world.store.put(&Path::parse(path).unwrap(), bytes.into()).await.unwrap();
         }

@@ -40,8 +40,7 @@ impl Manifest {
                 ("downsampled blocks are dropped", segment.downsampled.without(dropped).is_empty()),
                 ("totals count the stored blocks", totals.blocks == stored),
                 ("totals are zero without blocks", stored > 0 || *totals == Totals::default()),
-                ("swept implies purged", are_among(&segment.swept_of, &segment.purged_of)),
-                ("clean implies swept", are_among(&segment.clean_of, &segment.swept_of)),
+                ("clean implies purged", are_among(&segment.clean_of, &segment.purged_of)),
             ];
             found
                 .extend(rules.into_iter().filter(|(_, holds)| !holds).map(|(rule, _)| (rule, *id)));
@@ -75,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_new_violation_is_refused_and_a_stored_one_is_tolerated() {
-        let cases: [(Change, &str); 10] = [
+        let cases: [(Change, &str); 9] = [
             (|it| it.id = id(1), "unique"),
             (|it| it.serials = Ranges::of([1]), "one segment"),
             (|it| it.serials = Ranges::of([3]), "issued"),
@@ -84,8 +83,7 @@ mod tests {
             (|it| it.downsampled = Ranges::of([2]), "downsampled"),
             (|it| it.totals.blocks = 2, "totals count"),
             (|it| (it.dropped, it.totals.blocks) = (Ranges::of([2]), 0), "zero"),
-            (|it| it.swept_of = vec![id(9)], "implies purged"),
-            (|it| it.clean_of = vec![id(9)], "implies swept"),
+            (|it| it.clean_of = vec![id(9)], "implies purged"),
         ];
         for (change, rule) in cases {
             let manifest = changed(change);

@@ -3,9 +3,8 @@
 //! | subject | states | transitions |
 //! |---|---|---|
 //! | a block | stored → dropped → downsampled | `drop_replaced`, `cut_out`; `record_downsampling` |
-//! | names and rollup | whole → cut | `cut`, `cut_out` |
-//! | an open deletion | pending → purged → swept → clean | `mark_purged`, `mark_swept`, `mark_clean`; back with `retain_deletions` |
-//! | corrections | in force → void | `void_corrections_for` |
+//! | names and counts | whole → cut | `cut`, `cut_out` |
+//! | an open deletion | pending → purged → clean | `mark_purged`, `mark_clean`; back with `retain_deletions` |
 //! | sections | listed → removed | `clear_suspects`, `drop_derived_sections` |
 //! | the segment | input of a merge → part of its output | `inherit` |
 
@@ -13,7 +12,7 @@ use std::sync::Arc;
 
 use skein_spans::BlockId;
 
-use super::{IndexSegment, Manifest, Totals};
+use super::{DiscardedBy, IndexSegment, Manifest, Totals};
 use crate::{BlockMeta, ranges::Ranges, segment::IndexedBlock};
 
 impl IndexSegment {
@@ -36,13 +35,15 @@ impl IndexSegment {
         self.cut();
     }
 
-    /// Makes queries read its blocks instead of its names and its rollup.
+    /// Makes queries read its blocks instead of its names, and use weights for its downsampled spans.
     pub fn cut(&mut self) {
         self.is_cut = true;
     }
 
-    /// Records that a downsampling job has dropped the blocks `serials`. The rollup still counts them.
+    /// Records that a downsampling job has dropped the blocks `serials`.
     pub fn record_downsampling(&mut self, serials: &Ranges, has_gaps: bool) {
+        // The job has counted the discarded spans itself, so an old rollup must not be converted.
+        self.rollup = None;
         self.downsampled = self.downsampled.with(serials);
         self.has_gaps |= has_gaps;
     }
@@ -52,32 +53,19 @@ impl IndexSegment {
         add(&mut self.purged_of, deletion);
     }
 
-    /// Records that only its corrections may have traces of `deletion`. Does nothing unless it is purged:
-    /// the deletion may have begun again while the job was running.
-    pub fn mark_swept(&mut self, deletion: BlockId) {
-        if self.purged_of.contains(&deletion) {
-            add(&mut self.swept_of, deletion);
-        }
-    }
-
-    /// Records that no section has traces of `deletion`. Does nothing unless it is purged.
+    /// Records that no section has traces of `deletion`. Does nothing unless it is purged: the deletion may
+    /// have begun again while the job was running.
     pub fn mark_clean(&mut self, deletion: BlockId) {
         if self.purged_of.contains(&deletion) {
-            add(&mut self.swept_of, deletion);
             add(&mut self.clean_of, deletion);
         }
     }
 
     /// Forgets the progress of the deletions for which `keep` returns false.
     pub(super) fn retain_deletions(&mut self, keep: impl Fn(&BlockId) -> bool) {
-        for ids in [&mut self.purged_of, &mut self.swept_of, &mut self.clean_of] {
+        for ids in [&mut self.purged_of, &mut self.clean_of] {
             ids.retain(&keep);
         }
-    }
-
-    /// Records that its corrections for `serials` were subtracted from their rollup.
-    pub fn void_corrections_for(&mut self, serials: &Ranges) {
-        self.void_corrections = self.void_corrections.with(serials);
     }
 
     /// Records that an indexing job has examined its suspects.
@@ -87,10 +75,10 @@ impl IndexSegment {
 
     /// Gives up the sections that queries can replace by reading blocks.
     pub fn drop_derived_sections(&mut self) {
-        let discarded = self.discarded_tables().cloned();
-        self.tables = discarded.is_some().then(|| super::Tables {
+        self.tables = self.has_discarded_tables().then(|| super::Tables {
             spans: None,
-            discarded,
+            discarded: self.discarded_tables(DiscardedBy::Attributes).cloned(),
+            discarded_names: self.discarded_tables(DiscardedBy::Names).cloned(),
             ..super::Tables::empty(&[])
         });
         (self.values, self.names, self.suspects) = (None, None, None);
@@ -112,7 +100,6 @@ impl IndexSegment {
             ids.filter(|id| inputs.iter().all(|input| state(input).contains(id))).collect()
         };
         self.purged_of = common(|input| &input.purged_of);
-        self.swept_of = common(|input| &input.swept_of);
         self.clean_of = common(|input| &input.clean_of);
     }
 }

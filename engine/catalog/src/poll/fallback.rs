@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Refresh<'_> {
-    /// Returns the segments whose rollups count the spans of a live block that is not `indexed`. That
+    /// Returns the segments whose exact counts include the spans of a live block that is not `indexed`. That
     /// is a downsampled block that its segment has lost, or an original that was brought back. The
     /// blocks of the segments `unusable` do not count as indexed, even if their list can be read.
     /// Errors: those of the store.

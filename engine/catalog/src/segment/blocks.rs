@@ -34,13 +34,12 @@ pub struct IndexedBlock {
     pub longest_trace_nanos: u64,
     /// True if an indexing job has written it, as copies of rows that its segment hides.
     pub is_patch: bool,
-    /// True if the rollup of its segment counts all its rows that the segment does not hide.
+    /// True if Skein 0.6 or earlier has counted it in the rollup of its segment. It is then its own origin.
     pub in_rollup: bool,
-    /// For a downsampled block, the serial of the dropped block as whose rows a rollup counts its rows.
-    /// None if no rollup does, or if it is `in_rollup` itself.
+    /// The [origin](Self::origin) of a block that these versions have downsampled, if a rollup counted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counted_in: Option<u64>,
-    /// The [origin](Self::origin) of a downsampled block that no rollup counts. Earlier versions drop the field.
+    /// The [origin](Self::origin) of any other downsampled block.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sampled_from: Option<u64>,
 }
@@ -161,9 +160,6 @@ pub struct VisibleBlock {
     pub block: Arc<IndexedBlock>,
     /// The rows that any segment hides.
     pub hidden: Ranges,
-    /// True if a rollup that queries use counts its visible rows, each once: the rollup of its
-    /// segment, or the one that [`IndexedBlock::counted_in`] names.
-    pub in_rollup: bool,
 }
 
 fn packed(content: &impl Serialize) -> Result<Vec<u8>> {

@@ -450,7 +450,7 @@ impl IndexSegments {
     }
 
     /// Returns the blocks of `chosen` that are not dropped and pass `keep`, with the rows that any of
-    /// `all` hides. Only the rollups of `all` count a downsampled block. Cost: one round of requests. Errors: those of [`section`](Self::section).
+    /// `all` hides. Cost: one round of requests. Errors: those of [`section`](Self::section).
     pub async fn visible(
         &self,
         tenant: &TenantId,
@@ -470,15 +470,12 @@ impl IndexSegments {
                 }
                 let rows =
                     Vec::from_iter(hidden.iter().filter_map(|rows| rows.0.get(&block.serial)));
-                let is_counted = |serial| all.iter().any(|it| it.still_counts(serial));
                 visible.push(VisibleBlock {
                     block: block.clone(),
                     hidden: match rows[..] {
                         [only] => only.clone(),
                         _ => rows.into_iter().flat_map(Ranges::ranges).cloned().collect(),
                     },
-                    in_rollup: block.in_rollup && !segment.is_cut
-                        || block.counted_in.is_some_and(is_counted),
                 });
             }
         }

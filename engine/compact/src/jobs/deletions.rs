@@ -3,11 +3,9 @@
 //! | state of a segment | reached by | meaning |
 //! |---|---|---|
 //! | purged | a purge | no block has a deleted trace, or text that a mask would change |
-//! | swept | a cleaning merge, after all segments are purged | only `corrections` may tell of the old rows |
-//! | clean | the same merge, or a second one after all segments are swept | no section tells of them |
+//! | clean | a cleaning merge, after all segments are purged | no section tells of the old rows |
 //!
-//! A segment that a job with these deletions has written is purged from the start. It is clean too,
-//! unless the job has met a listed trace in an indexed block.
+//! A segment that an indexing job with these deletions has written is purged and clean from the start.
 
 use std::{
     collections::BTreeSet,
@@ -244,7 +242,7 @@ pub fn next_cleaning(manifest: &Manifest, deletions: &[BlockId]) -> Option<Work>
     if let Some(segment) = first_without(|segment| &segment.purged_of) {
         return Some(Work::Purge { segment, block_bytes_max: None, deletions: deletions.to_vec() });
     }
-    let segment = first_without(|it| &it.swept_of).or_else(|| first_without(|it| &it.clean_of))?;
+    let segment = first_without(|segment| &segment.clean_of)?;
     Some(Work::SegmentMerge { segments: vec![segment], deletions: deletions.to_vec() })
 }
 

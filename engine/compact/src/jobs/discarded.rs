@@ -4,7 +4,12 @@ use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use skein_base::error::Result;
-use skein_catalog::{BlockMeta, manifest::DiscardedTables, ranges::Ranges, segment::SegmentWriter};
+use skein_catalog::{
+    BlockMeta,
+    manifest::{DiscardedBy, DiscardedTables, Tables},
+    ranges::Ranges,
+    segment::SegmentWriter,
+};
 use skein_summary::tables::{ChunkParts, DiscardedBuilder, Mask, TableDirectory, TableReader};
 
 use super::{
@@ -27,42 +32,50 @@ pub(super) struct DiscardedWriter<'a> {
 }
 
 impl DiscardedWriter<'_> {
-    /// Counts the discarded `rows` of the blocks `serials`. Errors: those of the store, `Data`.
+    /// Counts the discarded `rows` of the blocks `serials`, and names the result in `tables`. Errors: those
+    /// of the store, `Data`.
     pub(super) async fn count(
-        self,
+        mut self,
         reads: &Arc<BlockReads>,
         rows: Vec<(Arc<BlockMeta>, Ranges)>,
         serials: Ranges,
         attributes: &[String],
-    ) -> Result<DiscardedTables> {
-        let (mut builder, attributes) =
-            (self.builder(attributes), Arc::<[String]>::from(attributes));
+        tables: &mut Tables,
+    ) -> Result<()> {
+        let mut builders = Box::new(DiscardedBy::ALL.map(|by| self.builder(by, attributes)));
+        let attributes = Arc::<[String]>::from(attributes);
         let load = move |rows: GroupRows| load_for_tables(rows, attributes.clone());
         let mut frames = reads.row_groups(rows.clone(), READS_AT_ONCE, load);
         while let Some((GroupRows { block, rows: own, .. }, frame)) = frames.try_next().await? {
             let added = computed(move || {
-                builder.add_frame(&frame, &bits_of(&own, frame.len())).map(|()| builder)
+                let discarded = bits_of(&own, frame.len());
+                builders.iter_mut().try_for_each(|it| it.add_frame(&frame, &discarded))?;
+                Ok(builders)
             });
-            builder = reads.checked(&rows[block].0, added.await).await?;
-            builder.write_chunks(self.out);
+            builders = reads.checked(&rows[block].0, added.await).await?;
+            builders.iter_mut().for_each(|builder| builder.write_chunks(self.out));
             self.out.drain().await?;
         }
-        self.finish(builder, serials).await
+        let [by_attributes, by_names] = *builders;
+        tables.discarded = Some(self.finish(by_attributes, serials.clone()).await?);
+        tables.discarded_names = Some(self.finish(by_names, serials).await?);
+        Ok(())
     }
 
-    /// Adds up the tables of the `inputs` that are not cut. Errors: those of the store, `Data`.
+    /// Adds up the tables of the `inputs`. Errors: those of the store, `Data`.
     pub(super) async fn merge(
-        self,
-        inputs: Vec<TableReader<'_>>,
+        &mut self,
+        by: DiscardedBy,
+        inputs: &[TableReader<'_>],
     ) -> Result<Option<DiscardedTables>> {
         let inputs: Vec<_> = inputs
-            .into_iter()
-            .filter(|it| !it.segment.is_cut)
-            .filter_map(|it| Some((it, it.segment.discarded_tables()?)))
+            .iter()
+            .filter(|it| !it.segment.is_cut_origin())
+            .filter_map(|&it| Some((it, it.segment.discarded_tables(by)?)))
             .collect();
         let Some((_, newest)) = inputs.last() else { return Ok(None) };
         let (mut builder, mut serials, mut fetches) =
-            (self.builder(&newest.attributes), Ranges::default(), Vec::new());
+            (self.builder(by, &newest.attributes), Ranges::default(), Vec::new());
         for (reader, own) in inputs {
             let directory: Arc<TableDirectory> =
                 reader.segments.section(reader.tenant, reader.segment, own.directory).await?;
@@ -90,20 +103,26 @@ impl DiscardedWriter<'_> {
         self.finish(builder, serials).await.map(Some)
     }
 
-    fn builder(&self, attributes: &[String]) -> DiscardedBuilder {
+    fn builder(&self, by: DiscardedBy, attributes: &[String]) -> DiscardedBuilder {
         let (deletions, times) = (self.deletions.clone(), self.times.clone());
         let mask: Mask = Box::new(move |key, text| {
-            deletions.iter().filter_map(|it| it.mask_of_discarded(&times)).any(|mask| match key {
-                Some(key) => mask.attribute_text(key, &mut text.to_owned()),
-                None => mask.name(&mut text.to_owned()),
-            })
+            let mut masked = text.to_owned();
+            let mut has_changed = false;
+            for mask in deletions.iter().filter_map(|it| it.mask_of_discarded(&times)) {
+                has_changed |= match key {
+                    Some(key) => mask.attribute_text(key, &mut masked),
+                    None => mask.name(&mut masked),
+                };
+            }
+            has_changed.then_some(masked)
         });
         let mask = self.deletions.iter().any(|it| it.mask.is_some()).then_some(mask);
-        DiscardedBuilder::new(self.limits.tables, attributes, mask, self.limits.job_bytes() / 4)
+        let memory_bytes = self.limits.job_bytes() / if by == DiscardedBy::Names { 8 } else { 4 };
+        DiscardedBuilder::new(by, self.limits.tables, attributes, mask, memory_bytes)
     }
 
     async fn finish(
-        self,
+        &mut self,
         mut builder: DiscardedBuilder,
         serials: Ranges,
     ) -> Result<DiscardedTables> {

@@ -9,8 +9,7 @@ use skein_source::stats::ScanMetrics;
 use skein_spans::schema::Column;
 use skein_summary::{
     calls::{call_needs, target_needs},
-    rollup::rollup_needs,
-    tables::table_needs,
+    tables::{name_needs, table_needs},
 };
 
 use super::reading::GroupRows;
@@ -37,9 +36,9 @@ pub(super) async fn load_all(wanted: GroupRows) -> Result<Frame> {
     load(wanted, ColumnNeeds { columns, events }).await
 }
 
-/// Loads those columns of a whole row group that a rollup needs.
-pub(super) async fn load_for_rollup(wanted: GroupRows) -> Result<Frame> {
-    let needs = rollup_needs(&wanted.source);
+/// Loads those columns of a whole row group that the conversion of a rollup needs.
+pub(super) async fn load_for_names(wanted: GroupRows) -> Result<Frame> {
+    let needs = name_needs(&wanted.source);
     load(wanted, needs).await
 }
 

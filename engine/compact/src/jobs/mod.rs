@@ -10,6 +10,8 @@
 //! | `segment_merge` | makes one segment of several, and cleans it of deletions |
 //! | `deletions` | the deletions of a job, and the order of the jobs that carry one out |
 //! | `calls` | writes a call table, and finds the targets of its links |
+//! | `discarded` | writes the tables of the spans that downsampling discards |
+//! | `migration` | converts and completes the segments of earlier versions |
 //! | `reading` | opens and reads blocks, and records damage |
 //! | `loading` | reads the columns of a row group |
 //! | `outcome` | the report of a job, and its effect on the manifest |
@@ -23,6 +25,7 @@ mod discarded;
 pub(crate) mod filtering;
 mod indexing;
 mod loading;
+mod migration;
 mod outcome;
 mod reading;
 mod remnant;
@@ -65,6 +68,13 @@ use crate::{
 
 pub(crate) const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
 
+const DAY_NANOS: u64 = 24 * HOUR_NANOS;
+
+/// A segment with fewer spans gets no tables for its small blocks. Scanning these takes fewer requests.
+const FINAL_SPANS_MIN: u64 = 2_000;
+/// A segment with more spans has large blocks, so it is not merged alone only to become final.
+const FINAL_SPANS_MAX: u64 = 1_000_000;
+
 /// The most memory that an indexing job or a segment merge plans with, however much the process has. Estimates can be
 /// a tenth too low, and the process needs memory of its own, so a job stays below 1 GB.
 const JOB_BYTES_MAX: u64 = 800_000_000;
@@ -101,10 +111,6 @@ pub enum Work {
         window_nanos: u64,
         /// If false, only split traces are copied to patches.
         merges_small: bool,
-        /// If true, the segment gets a rollup however many rows this has, as long as they fit into
-        /// memory. It keeps the counts by span name exact after downsampling, even for a service whose
-        /// cardinality makes the tables of discarded spans drop the name.
-        needs_rollup: bool,
         /// The planned size of a patch. None if only the limits of the worker apply.
         block_bytes_max: Option<u64>,
         /// The open deletions. A block with a trace that they must change is replaced.
@@ -182,9 +188,6 @@ pub struct JobLimits {
     pub split_spans: u64,
     /// A part with this many spans is not copied for a few new ones until its trace is quiet for an hour.
     pub settled_spans: u64,
-    /// A segment of small blocks has no rollup if this would have more rows than this share of its spans.
-    /// From 1 on, a segment of large blocks gets one too.
-    pub rollup_fraction: f64,
     /// The memory for the jobs of a process, which runs one at a time.
     pub memory_bytes: u64,
     /// The bounds of rollup tables.
@@ -202,7 +205,6 @@ impl JobLimits {
             merged_level: settings.max_compaction_level,
             split_spans: skein_source::split::WHOLE_TRACE_SPANS_MAX,
             settled_spans: 4096,
-            rollup_fraction: 0.05,
             memory_bytes: settings.memory_bytes,
             tables: TableLimits::DEFAULT,
         }
@@ -238,12 +240,23 @@ fn was_beyond_lookback(other: &IndexSegment, segment: &IndexSegment) -> bool {
 }
 
 /// Returns true if a segment merge of `segment` alone would bring its rollup tables up to date.
-pub fn needs_tables(manifest: &Manifest, segment: &IndexSegment) -> bool {
-    segment.tables.as_ref().is_none_or(|it| {
+pub fn needs_tables(manifest: &Manifest, segment: &IndexSegment, now_unix_nano: u64) -> bool {
+    let tables = segment.tables.as_ref();
+    let is_outdated = tables.is_none_or(|it| {
         it.is_partial || it.spans.is_none() || !it.are_for(&manifest.rollup_attributes)
-    }) && segment.stage_nanos == 0
-        && !segment.is_cut
-        && segment.totals.spans >= TableLimits::DEFAULT.block_spans_min
+    });
+    // The segments of a day are merged a quarter of a day after its end, and that makes them final too.
+    let lacks_small_blocks = (is_outdated || tables.is_none_or(|it| !it.is_final))
+        && (FINAL_SPANS_MIN..FINAL_SPANS_MAX).contains(&segment.totals.spans)
+        && has_day_ended(segment, now_unix_nano.saturating_sub(DAY_NANOS / 4));
+    let is_large = segment.totals.spans >= TableLimits::DEFAULT.block_spans_min;
+    segment.stage_nanos == 0 && !segment.is_cut && (is_large && is_outdated || lacks_small_blocks)
+}
+
+/// Returns true if the last block of `segment` arrived on an earlier day. Only blocks of the current arrival
+/// window are merged, and that is at most a day.
+fn has_day_ended(segment: &IndexSegment, now_unix_nano: u64) -> bool {
+    segment.last_arrival_unix_nano / DAY_NANOS < now_unix_nano / DAY_NANOS
 }
 
 /// Returns the earliest end among the single kept traces in these blocks.

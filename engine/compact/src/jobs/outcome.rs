@@ -114,9 +114,6 @@ pub(super) struct Met {
     pub(super) times: Ranges,
     /// The blocks that had such a trace, and are replaced.
     pub(super) replaced: Vec<BlockId>,
-    /// True if one of the traces was in an indexed block.
-    #[serde(rename = "wasSettled")]
-    pub(super) was_indexed: bool,
 }
 
 /// The result of a segment merge.
@@ -128,8 +125,6 @@ pub(super) struct MergedSegments {
     /// nothing to write.
     #[serde(rename = "period")]
     pub(super) segment: Option<IndexSegment>,
-    /// The other segments whose corrections for the inputs were subtracted.
-    pub(super) correcting: Vec<BlockId>,
     pub(super) cleaned: Vec<Cleaned>,
 }
 
@@ -139,25 +134,21 @@ pub(super) struct MergedSegments {
 pub(super) struct Input {
     id: BlockId,
     is_cut: bool,
-    void_corrections: Ranges,
 }
 
 impl Input {
     pub(super) fn of(segment: &IndexSegment) -> Self {
-        let void_corrections = segment.void_corrections.clone();
-        Self { id: segment.id, is_cut: segment.is_cut, void_corrections }
+        Self { id: segment.id, is_cut: segment.is_cut }
     }
 }
 
-/// The result of a segment merge for one deletion. The new segment is swept of it.
+/// The result of a segment merge for one deletion. The new segment is clean of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Cleaned {
     pub(super) deletion: BlockId,
     /// The segments that are clean as they are.
     pub(super) unconcerned: Vec<BlockId>,
-    /// False if the new segment has corrections for a segment that is not swept yet.
-    pub(super) is_clean: bool,
 }
 
 /// The effect of an [`Outcome`].
@@ -192,8 +183,8 @@ impl Outcome {
     }
 
     /// Returns the effect of the job on `manifest`. Returns None if the job is refused: the epoch has
-    /// changed, another indexing job came first, or an input was removed or cut meanwhile. A job that
-    /// was applied before is refused too, and then its patches are in use.
+    /// changed, another indexing job came first, an input was removed or cut meanwhile, or the job
+    /// changes rows that [wait for a migration](Manifest::frozen_serials). A job that was applied before is refused too, and then its patches are in use.
     pub fn apply(&self, manifest: &Manifest, now_unix_nano: u64) -> Option<Applied> {
         if manifest.epoch != self.epoch {
             return None;
@@ -261,6 +252,7 @@ impl Indexed {
         // If retention has taken an input meanwhile, its spans must not come back.
         if manifest.next_serial != self.first_serial
             || !self.inputs.without(&manifest.stored_serials()).is_empty()
+            || self.changed_serials().meets(&manifest.frozen_serials())
         {
             return None;
         }
@@ -293,6 +285,12 @@ impl Indexed {
         let recent = |&id: &BlockId| RecentBlock { id, since_unix_nano: now_unix_nano };
         manifest.recent.extend(self.blocks.iter().map(recent));
         Some(Applied { manifest, indexed: self.blocks.clone(), retired, removed_segments })
+    }
+
+    /// Returns the serials of the blocks in which the job hides rows, or which it drops.
+    fn changed_serials(&self) -> Ranges {
+        let emptied = Ranges::of(self.emptied.iter().filter_map(|(serial, _)| *serial));
+        self.segment.iter().fold(emptied, |all, segment| all.with(&segment.hides))
     }
 
     fn record_downsampling(&self, manifest: &mut Manifest) {
@@ -349,7 +347,7 @@ fn drop_block(manifest: &mut Manifest, serial: u64, meta: &BlockMeta) -> bool {
 impl MergedSegments {
     fn apply(&self, job: BlockId, manifest: &Manifest) -> Option<Applied> {
         let mut manifest = manifest.clone();
-        for Cleaned { deletion, unconcerned, .. } in &self.cleaned {
+        for Cleaned { deletion, unconcerned } in &self.cleaned {
             manifest
                 .change_segments(|it| unconcerned.contains(&it.id), |it| it.mark_clean(*deletion));
         }
@@ -370,14 +368,7 @@ impl MergedSegments {
         }
         segment.inherit(&inputs);
         for cleaned in &self.cleaned {
-            segment.mark_swept(cleaned.deletion);
-            if cleaned.is_clean {
-                segment.mark_clean(cleaned.deletion);
-            }
-        }
-        for id in &self.correcting {
-            let other = Arc::make_mut(manifest.segments.iter_mut().find(|it| it.id == *id)?);
-            other.void_corrections_for(&segment.serials);
+            segment.mark_clean(cleaned.deletion);
         }
         manifest.segments.push(Arc::new(segment));
         manifest

@@ -1,5 +1,5 @@
 //! Writes the remnant of a segment whose blocks are indexed again: a segment without blocks that
-//! keeps its hidden rows and its corrections for other segments. So these stay as they are.
+//! keeps its deletion vectors for other segments. So these stay as they are.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use skein_catalog::{
     segment::{Blocks, DeletionVectors, IndexSegments, SegmentWriter},
 };
 use skein_spans::BlockId;
-use skein_summary::rollup::{RollupCleaning, merge_rollups};
+use skein_summary::tables::TableReader;
 
-use super::HIDES_MAX;
+use super::{HIDES_MAX, migration::rollups::keep_corrections};
 
 /// Writes the remnant of `segment`, which `manifest` no longer has. With `has_gaps`, it tells queries that
 /// the counts of its times are incomplete. Returns None if nothing has to stay. Errors: `Data` if
@@ -29,12 +29,10 @@ pub(crate) async fn write_remnant(
     let mut hidden = DeletionVectors::clone(&*segments.hidden(tenant, segment).await?);
     hidden.0.retain(|&serial, _| manifest.segment_of(serial).is_some());
     let mut out = SegmentWriter::new(store.clone(), tenant, id);
-    // A segment merge leaves out the rollup of a cut segment, and keeps its corrections for others.
-    let inputs = [Arc::new(IndexSegment { is_cut: true, ..segment.clone() })];
-    let (folded, cleaning) = (Ranges::default(), RollupCleaning::default());
-    let (counts, corrected) =
-        merge_rollups(&segments, tenant, &inputs, &folded, &cleaning, &mut out).await?;
-    if hidden.0.is_empty() && corrected.is_empty() && !has_gaps {
+    let reader = TableReader { segments: &segments, tenant, segment };
+    let corrections = keep_corrections(reader, manifest, &mut out).await?;
+    let corrected = corrections.map(|_| segment.hides.clone()).unwrap_or_default();
+    if hidden.0.is_empty() && corrections.is_none() && !has_gaps {
         return Ok(None);
     }
     let remnant = IndexSegment {
@@ -45,10 +43,10 @@ pub(crate) async fn write_remnant(
         hides: Ranges::of(hidden.0.keys().copied()).with(&corrected).coarsened(HIDES_MAX),
         blocks: out.append(&Blocks::default().encode()?),
         hidden: if hidden.0.is_empty() { None } else { Some(out.append(&hidden.encode()?)) },
-        corrections: counts.corrections,
+        corrections,
+        void_corrections: segment.void_corrections.common(&corrected),
         has_gaps,
         purged_of: segment.purged_of.clone(),
-        swept_of: segment.swept_of.clone(),
         clean_of: segment.clean_of.clone(),
         ..IndexSegment::default()
     };

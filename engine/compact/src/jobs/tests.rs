@@ -51,7 +51,6 @@ struct Jobs {
     world: World,
     limits: JobLimits,
     merges_small: bool,
-    needs_rollup: bool,
     /// The deletions that indexing jobs and downsampling jobs apply.
     deletions: Vec<BlockId>,
     manifest: Manifest,
@@ -81,9 +80,8 @@ impl Jobs {
         let limits = JobLimits::of(&CompactionSettings::default());
         let mut world = Self {
             world: World::at(START),
-            limits: JobLimits { rollup_fraction: 1.0, ..limits },
+            limits,
             merges_small: false,
-            needs_rollup: false,
             deletions: Vec::new(),
             manifest: Manifest::empty(),
             sent: BTreeSet::new(),
@@ -140,12 +138,11 @@ impl Jobs {
 
     fn indexing(&self, blocks: &[BlockId]) -> Work {
         let (window_nanos, merges_small) = (24 * HOUR_NANOS, self.merges_small);
-        let (needs_rollup, deletions) = (self.needs_rollup, self.deletions.clone());
+        let deletions = self.deletions.clone();
         Work::Index {
             blocks: blocks.to_vec(),
             window_nanos,
             merges_small,
-            needs_rollup,
             block_bytes_max: None,
             deletions,
         }
@@ -341,7 +338,6 @@ async fn late_and_repeated_spans_are_visible_once_through_indexes_and_merges() {
         for _ in 0..25 {
             world.clock.advance(Duration::from_secs(random.pick(&[1, 300, 30_000])));
             world.merges_small = !random.one_in(3);
-            world.limits.rollup_fraction = random.pick(&[0.0, 1.0, 1.0]);
             let mut blocks = Vec::new();
             for _ in 0..=random.below(3) {
                 let spans = random_spans(&world, &mut random);
@@ -365,7 +361,6 @@ async fn late_and_repeated_spans_are_visible_once_through_indexes_and_merges() {
         }
         world.merge_segments(0..world.manifest.segments.len()).await;
         world.split().await;
-        assert_eq!(world.manifest.segments[0].corrections, None);
         assert_eq!(world.entries(0).await.len() as u64, world.manifest.totals().blocks);
     }
 }
@@ -549,7 +544,7 @@ async fn a_repeated_span_is_always_in_reach() {
 }
 
 #[tokio::test]
-async fn a_merge_keeps_the_hidden_rows_and_corrections_of_older_blocks() {
+async fn a_merge_keeps_the_hidden_rows_of_older_blocks() {
     let mut world = Jobs::new().await;
     world.add(&spans(1..9, 1, START)).await;
     world.add(&spans(1..2, 2, START)).await;
@@ -557,17 +552,17 @@ async fn a_merge_keeps_the_hidden_rows_and_corrections_of_older_blocks() {
     world.merge_segments(1..3).await;
     world.assert_whole().await;
     let merged = &world.manifest.segments[1];
-    assert!(merged.hides.contains(1) && merged.corrections.is_some() && merged.segment_merges == 1);
+    assert!(merged.hides.contains(1) && merged.segment_merges == 1);
 }
 
 #[tokio::test]
-async fn a_dropped_block_keeps_its_entry_while_the_rollup_counts_it() {
+async fn a_dropped_block_loses_its_entry_in_a_merge() {
     let mut world = Jobs::new().await;
     world.add(&spans(1..3, 1, START)).await;
     world.add(&spans(1..2, 2, START)).await;
     world.add(&spans(2..3, 2, START)).await;
     world.merge_segments(0..2).await;
-    assert_eq!(world.entries(0).await, [1, 2]);
+    assert_eq!(world.entries(0).await, [2]);
     world.assert_whole().await;
     world.merge_segments(0..2).await;
     assert_eq!(world.entries(0).await, [2, 3]);
@@ -585,7 +580,8 @@ async fn a_merge_with_a_cut_input_has_no_names_and_does_not_count_its_blocks() {
     world.set_manifest(manifest).await;
     world.merge_segments(0..2).await;
     assert!(world.manifest.segments[0].names.is_none() && !world.manifest.segments[0].is_cut);
-    let counted: Vec<bool> = world.visible().await.iter().map(|block| block.in_rollup).collect();
+    let counted: Vec<bool> =
+        [1, 2].map(|serial| world.manifest.segments[0].accounts_for(serial)).into();
     assert_eq!(counted, [false, true]);
 }
 

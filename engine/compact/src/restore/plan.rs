@@ -155,7 +155,10 @@ fn missing_counts(context: &Context, survey: &Survey, index: &Index, other: &Ind
 /// Returns the number of segments that lose the exact counts of only a patch with weights. Such a patch
 /// has the late spans of downsampled traces. This loss is too small to justify a rollback.
 fn segments_with_estimated_patches(before: &Index, after: &Index) -> u64 {
-    let weighted = after.blocks.values().filter(|it| it.in_rollup && it.meta.downsampled.is_some());
+    let weighted = after
+        .blocks
+        .values()
+        .filter(|it| it.origin() == Some(it.serial) && it.meta.downsampled.is_some());
     let weighted = Ranges::of(weighted.map(|block| block.serial));
     let whole = before.segments().iter().filter(|it| !it.is_cut && !it.counts_downsampled());
     let whole: BTreeSet<BlockId> = whole.map(|segment| segment.id).collect();

@@ -156,10 +156,14 @@ impl Planner<'_> {
             (self.waiting(&view), self.tenant.expiry.downsamplings(pass));
         let deletions = self.tenant.deletions.ids();
         let cleaning = manifest.and_then(|manifest| next_cleaning(manifest, &deletions));
+        // A purge or a downsampling job would change the spans that a conversion must subtract.
+        let is_migrating = manifest.is_some_and(Manifest::has_old_counts);
         // A segment merge of a clean segment with another one would have to be cleaned again.
         let must_be_clean_of = if cleaning.is_some() { &deletions[..] } else { &[] };
         let mut cleaning = cleaning.filter(|work| {
-            attempts.room(Kind::of(work), now).is_some() && pass.may_destroy(Destruction::Purge)
+            !is_migrating
+                && attempts.room(Kind::of(work), now).is_some()
+                && pass.may_destroy(Destruction::Purge)
         });
         if let Some(Work::Purge { block_bytes_max, .. }) = &mut cleaning {
             *block_bytes_max = stages::block_bytes_max(&pass.settings);
@@ -182,14 +186,19 @@ impl Planner<'_> {
                     is_triggered,
                     inputs_max,
                 };
-                let ready = |segment: &IndexSegment| {
+                let is_readable = |segment: &IndexSegment| {
                     !attempts.backoff.waits(segment.id, now)
                         && !pass.segments().is_unreadable(segment.id)
+                };
+                let ready = |segment: &IndexSegment| {
+                    is_readable(segment)
+                        && !manifest.is_migrating(segment)
                         && !to_downsample.contains(&segment.id)
                         && must_be_clean_of.iter().all(|id| segment.clean_of.contains(id))
                 };
                 merging
                     .next(ready)
+                    .or_else(|| merging.next_migration(is_readable))
                     .or_else(|| merging.next_downsampled(&pass.settings, &to_downsample, ready))
                     // Only one per cycle, so that a backfill which makes no progress cannot loop.
                     .or_else(|| merging.next_backfill(ready).filter(|_| attempts.idle_jobs == 0))
@@ -204,7 +213,7 @@ impl Planner<'_> {
         let rewrite = rewrite.map(|block| Work::Rewrite { block: block.id });
 
         // New and old blocks take turns, so that neither backlog holds up the other.
-        let downsample = self.next_downsample(downsamplings);
+        let downsample = self.next_downsample(downsamplings).filter(|_| !is_migrating);
         let by_urgency = if attempts.was_indexing_last {
             [cleaning, downsample, indexing, segment_merge, rewrite]
         } else {
@@ -235,7 +244,6 @@ impl Planner<'_> {
             window_nanos,
             // Replaced blocks stay while a patch is unpublished, so merging would only add copies.
             merges_small: self.pass.may_merge && !self.tenant.catalog.manifests.has_skipped_patches,
-            needs_rollup: !self.pass.settings.keep.is_empty(),
             block_bytes_max: stages::block_bytes_max(&self.pass.settings),
             deletions: self.tenant.deletions.ids(),
         })

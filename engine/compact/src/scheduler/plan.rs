@@ -137,16 +137,25 @@ impl MergePlanner<'_> {
         of_window.or_else(of_hour)
     }
 
-    /// Returns the newest segment that is `ready` and lacks rollup tables, as the input of a merge.
+    /// Returns the newest segment that is `ready` and has [old counts](IndexSegment::has_old_counts), as the
+    /// input of a merge.
+    pub(super) fn next_migration(
+        &self,
+        ready: impl Fn(&IndexSegment) -> bool,
+    ) -> Option<Vec<BlockId>> {
+        let segment = self.manifest.segments.iter().rfind(|it| it.has_old_counts() && ready(it))?;
+        Some(vec![segment.id])
+    }
+
+    /// Returns the newest segment that is `ready` and lacks rollup tables or has old sections, as the input of a merge.
     pub(super) fn next_backfill(
         &self,
         ready: impl Fn(&IndexSegment) -> bool,
     ) -> Option<Vec<BlockId>> {
-        let segment = self
-            .manifest
-            .segments
-            .iter()
-            .rfind(|it| needs_tables(self.manifest, it) && ready(it))?;
+        let is_due = |segment: &IndexSegment| {
+            segment.has_old_sections() || needs_tables(self.manifest, segment, self.now_unix_nano)
+        };
+        let segment = self.manifest.segments.iter().rfind(|it| is_due(it) && ready(it))?;
         Some(vec![segment.id])
     }
 

@@ -11,7 +11,7 @@ use skein_base::{
 use skein_catalog::{
     BlockMeta,
     accounting::{Loss, shortfall},
-    manifest::{IndexSegment, Manifest},
+    manifest::{DiscardedBy, IndexSegment, Manifest},
     meta::{DATA_NAME, exists, read_meta, tenant_path},
     segment::{IndexSegments, SegmentWriter, segment_path},
 };
@@ -20,8 +20,7 @@ use skein_store::corruption;
 use skein_summary::{
     calls::CallDirectory,
     names,
-    rollup::Directory,
-    tables::{TableDirectory, TableReader},
+    tables::{TableDirectory, TableReader, migration::OldDirectory},
 };
 
 use super::{Finding, Integrity, ObjectKind, Problem, Verdict, Verifier, items::Target};
@@ -41,14 +40,14 @@ pub async fn verify_segment(
     if let Some(section) = segment.names {
         sections.extend(names::chunks_of(&segments, tenant, segment, section).await?);
     }
-    for section in [segment.rollup, segment.corrections].into_iter().flatten() {
-        let directory = segments.section::<Directory>(tenant, segment, section).await?;
-        sections.extend(directory.in_hours(&(0..=u32::MAX)).iter().map(|chunk| chunk.section));
+    let reader = TableReader { segments: &segments, tenant, segment };
+    for section in [segment.rollup, segment.corrections] {
+        sections.extend(OldDirectory::read(reader, section).await?.sections());
     }
-    let batches = TableReader { segments: &segments, tenant, segment }.span_directory().await?;
+    let batches = reader.span_directory().await?;
     sections.extend(batches.0.iter().flat_map(|batch| [batch.body, batch.head]));
-    let discarded = segment.discarded_tables().map(|it| it.directory);
-    for section in segment.table_directory().into_iter().chain(discarded) {
+    let discarded = DiscardedBy::ALL.map(|by| Some(segment.discarded_tables(by)?.directory));
+    for section in segment.table_directory().into_iter().chain(discarded.into_iter().flatten()) {
         let directory = segments.section::<TableDirectory>(tenant, segment, section).await?;
         let parts = directory.chunks.iter().flat_map(|chunk| chunk.parts);
         sections.extend(parts.filter(|part| part.bytes > 0));

@@ -1,4 +1,4 @@
-//! Decides what answers a metrics query in indexed blocks: rollup tables, rollups, a sample or a
+//! Decides what answers a metrics query in indexed blocks: rollup tables, a sample or a
 //! scan. One partition decides for all.
 
 use std::{
@@ -15,14 +15,9 @@ use parking_lot::Mutex;
 use skein_base::{clock::Stopwatch, error::Result, memory::Reservation};
 use skein_catalog::ranges::Ranges;
 use skein_series::compare::DistinctValues;
-use skein_source::{
-    indexed::{ChosenBlock, IndexedPart},
-    set::ScanUnit,
-    stats::ScanMetrics,
-};
-use skein_summary::{
-    rollup::{QueriedMinutes, RollupQuery},
-    tables::{OrScan, ResourceKeys, TableGroup, TableQuery, TableReader, unscoped_key},
+use skein_source::{indexed::IndexedPart, set::ScanUnit, stats::ScanMetrics};
+use skein_summary::tables::{
+    OrScan, ResourceKeys, TableGroup, TableQuery, TableReader, unscoped_key,
 };
 use tokio::sync::OnceCell;
 
@@ -30,10 +25,9 @@ use super::{HELD, MetricsWork};
 use crate::{
     compare_hints::CompareHints,
     metrics_gaps::{Inexact, is_inexact},
-    rollup_scan::RollupScan,
     sampled_blocks::stride_of,
     scan::{Partition, ScanWork},
-    table_scan::{Alternative, DiscardedScan, TableScan, TableSeries, resource_keys_in},
+    table_scan::{DiscardedScan, TableScan, TableSeries, resource_keys_in},
 };
 
 /// The facts about indexed blocks that one partition finds out for all.
@@ -41,10 +35,8 @@ use crate::{
 pub(super) struct IndexedPlan {
     /// The query for rollup tables, or the reason why they cannot answer it.
     table_query: OnceCell<OrScan<TableQuery>>,
-    /// If tables are used, neither rollups nor a sample are.
+    /// If tables are used, a sample is not.
     tables: OnceCell<OrScan<TableScan>>,
-    rollups: OnceCell<RollupScan>,
-    /// If these tables are used, rollups are not.
     discarded: OnceCell<Option<DiscardedScan>>,
     /// The stride of the sample. Stays empty without one.
     stride: OnceCell<u64>,
@@ -68,7 +60,7 @@ impl MetricsWork {
             return Ok(());
         }
         let sample = self.detail.for_function(&self.function).sample;
-        if let (Some(sample), Some(part), None) = (sample, self.sources.indexed(), &self.rollup) {
+        if let (Some(sample), Some(part)) = (sample, self.sources.indexed()) {
             let (window, required) = (self.intervals.window(), self.required());
             let stride = || stride_of(sample, &self.sources, part, window, &required, metrics);
             self.indexed.stride.get_or_try_init(stride).await?;
@@ -109,11 +101,7 @@ impl MetricsWork {
             return Ok(None);
         };
         let discarded = self.plan_discarded().await?;
-        let alternative = match (self.rollup(), self.detail.for_function(&self.function).sample) {
-            (Some(rollup), _) => Alternative::Rollup(rollup.minutes()),
-            (None, Some(sample)) => Alternative::Sample(sample),
-            (None, None) => Alternative::Scan,
-        };
+        let sample = self.detail.for_function(&self.function).sample;
         let required = self.required();
         let plan = || {
             TableScan::plan(
@@ -122,7 +110,7 @@ impl MetricsWork {
                 query,
                 self.intervals,
                 &required,
-                alternative,
+                sample,
                 discarded,
             )
             .boxed()
@@ -136,22 +124,15 @@ impl MetricsWork {
             return Ok(None);
         };
         let Ok(query) = self.table_query(ResourceKeys::new()) else { return Ok(None) };
-        let (window, rollup, required) =
-            (self.intervals.window(), self.rollup.as_deref(), self.required());
         let plan =
-            || DiscardedScan::plan(&self.sources, part, query, window, rollup, &required).boxed();
+            || DiscardedScan::plan(&self.sources, part, query, self.intervals.window()).boxed();
         Ok(self.indexed.discarded.get_or_try_init(plan).await?.as_ref())
-    }
-
-    /// Returns the query for rollups, unless [`plan_discarded`](Self::plan_discarded) has replaced them.
-    pub(super) fn rollup(&self) -> Option<&RollupQuery> {
-        self.rollup.as_deref().filter(|_| !matches!(self.indexed.discarded.get(), Some(Some(_))))
     }
 
     /// For a downsampled block, returns the seconds in which its spans count without their weights.
     pub(super) fn unweighted_in(&self, unit: ScanUnit) -> Option<&Ranges> {
-        self.sources.chosen(unit.source)?.meta().downsampled?;
-        Some(&self.indexed.discarded.get()?.as_ref()?.exact)
+        let block = &self.sources.chosen(unit.source)?.visible.block;
+        self.indexed.discarded.get()?.as_ref()?.unweighted.seconds_in(block)
     }
 
     /// Returns the result of [`plan_tables`](Self::plan_tables), which runs before any scan batch.
@@ -181,7 +162,7 @@ impl MetricsWork {
         reader.table_group(serial, unit.group as u32).await
     }
 
-    /// Says which rollup serves the query, or why none does.
+    /// Says which rollup tables serve the query, or why none do.
     pub(super) fn describe_rollups(&self, part: &IndexedPart) -> String {
         if let groups @ 1.. = self.indexed.listed_groups.load(Relaxed) {
             return format!(
@@ -207,23 +188,14 @@ impl MetricsWork {
     }
 
     fn describe_rollups_for(&self, part: &IndexedPart, query: &OrScan<TableQuery>) -> String {
-        let has_rollup = part.segments.iter().any(|it| it.rollup.is_some() && !it.is_cut);
-        match (self.indexed.tables.get(), self.rollup().filter(|_| has_rollup), query) {
-            (Some(Ok(tables)), ..) => tables.to_string(),
-            (None, Some(_), Ok(_)) => "whole minutes from rollups, or tables if cheaper".to_owned(),
-            (_, Some(_), _) => "whole minutes from rollups".to_owned(),
-            (_, None, Err(reason)) => format!("none: {reason}"),
-            (planned, None, Ok(query)) => match (planned, query.describe(&part.segments)) {
+        match (self.indexed.tables.get(), query) {
+            (Some(Ok(tables)), _) => tables.to_string(),
+            (_, Err(reason)) => format!("none: {reason}"),
+            (planned, Ok(query)) => match (planned, query.describe(&part.segments)) {
                 (Some(Err(reason)), text) if !text.starts_with("none") => reason.clone(),
                 (_, text) => text,
             },
         }
-    }
-
-    /// If the whole minutes of `block` come from a rollup, returns the minutes of the query.
-    pub(super) fn rolled_up(&self, block: &ChosenBlock) -> Option<&QueriedMinutes> {
-        let is_counted = block.visible.in_rollup && self.tables().is_none();
-        self.rollup().filter(|_| is_counted).map(|query| query.minutes())
     }
 
     /// Reports gaps or an estimate, once per scan.
@@ -234,38 +206,34 @@ impl MetricsWork {
         }
         let discarded = self.plan_discarded().await?;
         let estimated = discarded.map(|it| &it.estimated);
-        let (rollup, window) = (self.rollup(), self.intervals.window());
-        if is_inexact(&self.sources, Inexact::Gaps, rollup, estimated, window).await? {
+        let window = self.intervals.window();
+        if is_inexact(&self.sources, Inexact::Gaps, estimated, window).await? {
             partition.metrics.met_gaps();
         } else if discarded.is_some_and(DiscardedScan::estimates_quantiles)
-            || is_inexact(&self.sources, Inexact::Estimate, rollup, estimated, window).await?
+            || is_inexact(&self.sources, Inexact::Estimate, estimated, window).await?
         {
             partition.metrics.estimated();
         }
         Ok(())
     }
 
-    /// Returns the series of a partition's part of the rollups or rollup tables. None if there are
-    /// none.
+    /// Returns the series of a partition's part of the rollup tables. None if there are none.
     pub(super) async fn rollup_series(
         self: Arc<Self>,
         partition: Partition,
     ) -> Result<Option<RecordBatch>> {
         let Some(part) = self.sources.indexed() else { return Ok(None) };
-        let (watch, window) = (Stopwatch::start(), self.intervals.window());
+        let watch = Stopwatch::start();
         let mut observer = self.observer(Reservation::new(HELD, partition.pool()));
         let tables = self.plan_tables().await?;
         let cache = self.cache().zip(self.reuse(&observer).map(|it| it.shape));
         let series = TableSeries { sources: &self.sources, part, partition: &partition, cache };
         if let (Some(tables), Some(Ok(query))) = (tables, self.indexed.table_query.get()) {
             series.read(tables, query, &mut observer).boxed().await?;
-        } else if let Some(query) = self.rollup() {
-            let plan = || RollupScan::plan(&self.sources, part, query, window, &partition);
-            let rollups = self.indexed.rollups.get_or_try_init(plan).await?;
-            rollups.read(&self.sources, query, &partition, &mut observer).await?;
         }
-        if let Some(DiscardedScan { tables, query, .. }) = self.plan_discarded().await? {
-            series.read(tables, query, &mut observer).boxed().await?;
+        if let Some(discarded) = self.plan_discarded().await? {
+            series.read(&discarded.tables, &discarded.query, &mut observer).boxed().await?;
+            series.read_unconverted(discarded, &mut observer).boxed().await?;
         }
         if observer.is_empty() {
             return Ok(None);

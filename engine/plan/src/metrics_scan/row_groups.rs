@@ -30,10 +30,7 @@ use skein_source::{
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
-use skein_summary::{
-    rollup::QueriedMinutes,
-    tables::{TableGroup, rows_starting_in},
-};
+use skein_summary::tables::{TableGroup, rows_starting_in};
 use skein_traceql::MetricsFunction;
 
 use super::{HELD, MetricsWork};
@@ -71,11 +68,6 @@ impl Scan {
 
     pub(super) fn metrics(&self) -> &ScanMetrics {
         &self.partition.metrics
-    }
-
-    /// Returns the minutes of the query if only the cut ones count in a row group.
-    fn rolled_up(&self, unit: ScanUnit) -> Option<&QueriedMinutes> {
-        self.work.rolled_up(self.work.sources.chosen(unit.source)?)
     }
 
     /// Takes the series of a row group from the cache, or computes them and puts them there. This runs
@@ -165,13 +157,10 @@ impl Scan {
 
     /// Returns the place of a row group's series in the cache. Returns None if the series cannot be
     /// cached: the cache is off, all rows are excluded, the series may still change, as those of
-    /// live spans do, only some minutes count, or other queries cannot reuse them.
+    /// live spans do, or other queries cannot reuse them.
     fn cache_slot(&self, unit: ScanUnit, source: &SourceRef) -> Option<(&PartialCache, Slot)> {
         let cache = self.work.cache()?;
         let Reuse { shape, by_window } = self.reuse.as_ref()?;
-        if self.rolled_up(unit).is_some() {
-            return None;
-        }
         let origin = match *self.work.sources.kind(unit.source) {
             SourceKind::Block(id) => Origin::Block(id),
             SourceKind::Merged(digest) => Origin::Merged(digest?),
@@ -250,17 +239,12 @@ impl Scan {
         source: &SourceRef,
         observer: &mut Observer,
     ) -> Result<Option<Pruned>> {
-        let (minutes, group) = (self.rolled_up(unit), &source.row_groups()[unit.group]);
-        let seconds = Ranges::seconds(group.trace_start_min, group.trace_end_max);
-        if minutes.is_some_and(|minutes| !minutes.cut_seconds().overlaps(&seconds)) {
-            return Ok(Some(Pruned::Window));
-        }
         let excluded = self.work.sources.excluded_rows(unit.source, source);
         let (metrics, pipeline) = (self.metrics(), &self.work.pipeline);
         let (mut expected, mut needs) =
             (pipeline.needs(source), observer.needs(source, unit.group));
         let (covered, unweighted) = (self.work.covered_in(unit), self.work.unweighted_in(unit));
-        if minutes.is_some() || covered.or(unweighted).is_some() {
+        if covered.or(unweighted).is_some() {
             needs.add(Column::StartOffset);
         }
         let table = match &self.hints {
@@ -310,9 +294,6 @@ impl Scan {
             frame.load_rows(&needs, &rows, metrics).await?;
             if let Some(hints) = &self.hints {
                 observer.assume(&hints.high_cardinality())?;
-            }
-            if let Some(minutes) = minutes {
-                rows = &rows & &minutes.cut_rows(&frame)?;
             }
             if let Some(covered) = covered {
                 rows = &rows & &!&rows_starting_in(&frame, covered)?;

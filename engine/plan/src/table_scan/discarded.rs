@@ -5,32 +5,46 @@ use std::sync::Arc;
 use futures::{FutureExt, future::try_join_all};
 use skein_base::{error::Result, time::Window};
 use skein_catalog::{
-    manifest::IndexSegment,
+    manifest::{DiscardedBy, IndexSegment},
     ranges::Ranges,
     segment::{IndexedBlock, VisibleBlock},
 };
 use skein_source::{
-    indexed::{IndexedPart, Required, seconds_of},
+    indexed::{IndexedPart, seconds_of},
     set::SourceSet,
 };
-use skein_summary::{
-    rollup::RollupQuery,
-    tables::{TableDirectory, TableQuery, cover_discarded},
+use skein_summary::tables::{
+    DiscardedCovers, TableDirectory, TableQuery, TableReader, migration, start_seconds,
 };
 
-use super::{CoveredSegment, SMALL_ROLLUP_ROWS, TableScan};
-use crate::{metrics_gaps::lacks_rollup, rollup_scan::rollup_rows};
+use super::{CoveredSegment, TableScan};
 
 /// The discarded spans of a metrics query.
 #[derive(Debug)]
 pub(crate) struct DiscardedScan {
     pub(crate) tables: TableScan,
     pub(crate) query: TableQuery,
-    /// The seconds that `tables` cover. The retained spans of indexed blocks that start in them must be
-    /// counted without their weights.
-    pub(crate) exact: Ranges,
-    /// The other seconds of the query.
+    /// The segments whose old counts are not converted yet, each with the seconds that it serves.
+    pub(super) unconverted: Vec<(Arc<IndexSegment>, Ranges)>,
+    pub(crate) unweighted: Unweighted,
+    /// The seconds in which the result may be an estimate.
     pub(crate) estimated: Ranges,
+}
+
+/// The retained spans that count without their weights, because tables count the spans that they stand for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Unweighted {
+    seconds: Ranges,
+    /// The serials of the blocks that keep their weights, because their origin is lost.
+    orphans: Ranges,
+}
+
+impl Unweighted {
+    /// For a downsampled block, returns the seconds in which its spans count without their weights.
+    pub(crate) fn seconds_in(&self, block: &IndexedBlock) -> Option<&Ranges> {
+        let applies = block.meta.downsampled.is_some() && !self.orphans.contains(block.serial);
+        applies.then_some(&self.seconds)
+    }
 }
 
 impl DiscardedScan {
@@ -41,105 +55,115 @@ impl DiscardedScan {
             && segments.any(|own| own.cover.seconds.meets(&own.directory.legacy))
     }
 
-    /// Returns None if no second is exact, or if `rollup` answers better. `query` must not assume that spans
-    /// lack an unscoped attribute. Cost: up to three rounds of requests for sections that are not cached.
-    /// Errors: those of index segments.
+    /// Returns None if no second is exact. `query` must not assume that spans lack an unscoped attribute.
+    /// Cost: up to three rounds of requests for sections that are not cached. Errors: those of index segments.
     pub(crate) async fn plan(
         sources: &SourceSet,
         part: &IndexedPart,
         query: TableQuery,
         window: Window,
-        rollup: Option<&RollupQuery>,
-        required: &Required,
     ) -> Result<Option<Self>> {
-        let (reader, tenant, seconds) =
-            (sources.segments()?, sources.tenant(), seconds_of(Some(window)));
-        let (mut counting, mut reading, mut weighted) = (Vec::new(), Vec::new(), Vec::new());
-        for segment in part.segments.iter().filter(|it| !it.is_cut && it.times.overlaps(&seconds)) {
-            weighted.extend(segment.has_weights.then(|| segment.clone()));
-            if let Some(tables) = segment.discarded_tables() {
-                counting.push(segment.clone());
-                reading.push(
-                    reader.section::<TableDirectory>(tenant, segment, tables.directory).boxed(),
-                );
-            }
-        }
-        if counting.is_empty() {
+        let seconds = seconds_of(Some(window));
+        let mut within = part.segments.clone();
+        within.retain(|segment| segment.times.overlaps(&seconds));
+        if !within.iter().any(|segment| segment.is_irreplaceable()) {
             return Ok(None);
         }
+        let all = part.all_segments();
+        let mut weighted = within.clone();
+        weighted.retain(|segment| segment.has_weights);
         let has_weights =
             |it: &IndexedBlock| it.meta.downsampled.is_some() && it.times.overlaps(&seconds);
-        let all = part.all_segments();
-        let mut blocks = reader.visible(tenant, &all, &weighted, &has_weights).await?;
-        if let Some(rollup) = rollup
-            && !lacks_rollup(sources, part, &seconds).await?
-            && is_adequate(rollup, sources, part, &blocks, required).await?
-        {
-            return Ok(None);
-        }
-        let counting: Vec<_> = counting.into_iter().zip(try_join_all(reading).await?).collect();
+        let retained =
+            sources.segments()?.visible(sources.tenant(), &all, &weighted, &has_weights).await?;
+        let is_accounted = |origin: u64| all.iter().any(|segment| segment.accounts_for(origin));
+        let (accounted, orphans): (Vec<VisibleBlock>, Vec<VisibleBlock>) =
+            retained.into_iter().partition(|it| it.block.origin().is_some_and(is_accounted));
+
+        // In these seconds, the absence of a table proves that no span was discarded.
+        let origins = within.iter().filter(|segment| segment.counts_downsampled());
+        let known = origins.fold(times_of(&accounted), |all, origin| all.with(&origin.times));
+        let mut scan = Self {
+            tables: TableScan::default(),
+            estimated: query.discarded_demand().seconds,
+            query,
+            unconverted: Vec::new(),
+            unweighted: Unweighted {
+                seconds: Ranges::default(),
+                orphans: Ranges::of(orphans.iter().map(|it| it.block.serial)),
+            },
+        };
+        scan.cover(sources, part, &within, &start_seconds(&known)).await?;
+
         // Taken rows are read from a merged source, with their weights.
-        let is_accounted = |origin| all.iter().any(|it| it.accounts_for(origin));
-        blocks.retain(|it| {
-            !it.block.origin().is_some_and(is_accounted)
-                || part.taken.contains_key(&it.block.serial)
-        });
-        let unaccounted = part
-            .unaccounted
-            .with(&blocks.iter().flat_map(|it| it.block.times.ranges().to_vec()).collect());
-        // The longest discarded span is not known.
-        let demand = query.demand(u64::MAX);
-        let (covers, exact) = cover_discarded(&demand, &counting, &unaccounted)?;
-        let estimated = demand.seconds.without(&exact);
-        if rollup.is_some_and(|it| is_exact_in(it, part, &estimated)) {
-            return Ok(None);
+        let mut with_weights = orphans;
+        with_weights
+            .extend(accounted.into_iter().filter(|it| part.taken.contains_key(&it.block.serial)));
+        let exact = scan.unweighted.seconds.without(&start_seconds(&times_of(&with_weights)));
+        scan.estimated = scan.estimated.without(&exact);
+        Ok((!scan.unweighted.seconds.is_empty()).then_some(scan))
+    }
+
+    /// Chooses the tables by attributes wherever they serve, and the tables by names for the other seconds.
+    async fn cover(
+        &mut self,
+        sources: &SourceSet,
+        part: &IndexedPart,
+        within: &[Arc<IndexSegment>],
+        known: &Ranges,
+    ) -> Result<()> {
+        let seconds = self.query.discarded_demand().seconds;
+        let mut settled = Ranges::default();
+        for (by, unaccounted) in DiscardedBy::ALL.into_iter().zip(&part.unaccounted) {
+            if by == DiscardedBy::Names && !self.query.fits_names() {
+                break;
+            }
+            let mut open = within.to_vec();
+            open.retain(|segment| !start_seconds(&segment.times).without(&settled).is_empty());
+            let directories = directories_of(sources, &open, by).await?;
+            let excluded = settled.with(&start_seconds(unaccounted));
+            let found = DiscardedCovers::of(&self.query, by, &directories, excluded)?;
+            settled = found.settled(&seconds);
+            let exact = found.served.with(&known.common(&seconds)).without(&found.lacking);
+            self.unweighted.seconds = self.unweighted.seconds.with(&exact);
+            for ((segment, directory), cover) in directories.into_iter().zip(found.covers) {
+                if segment.discarded_tables(by).is_some() {
+                    let cover = Arc::new(cover);
+                    let own = CoveredSegment { segment, directory, cover, ..Default::default() };
+                    self.tables.segments.push(own);
+                } else if cover.seconds.meets(&start_seconds(&segment.times)) {
+                    self.unconverted.push((segment, cover.seconds));
+                }
+            }
         }
-        let covered = |((segment, directory), cover)| CoveredSegment {
-            segment,
-            directory,
-            cover: Arc::new(cover),
-            ..CoveredSegment::default()
-        };
-        let tables = TableScan {
-            segments: counting.into_iter().zip(covers).map(covered).collect(),
-            ..TableScan::default()
-        };
-        Ok((!exact.is_empty()).then(|| Self { tables, query, estimated, exact }))
+        Ok(())
     }
 }
 
-/// Returns true if rollups count the `retained` blocks, and cost less than reading the stored spans.
-async fn is_adequate(
-    rollup: &RollupQuery,
+fn times_of(blocks: &[VisibleBlock]) -> Ranges {
+    blocks.iter().flat_map(|it| it.block.times.ranges().to_vec()).collect()
+}
+
+/// Returns those of `segments` that count discarded spans in this way, each with its directory.
+async fn directories_of(
     sources: &SourceSet,
-    part: &IndexedPart,
-    retained: &[VisibleBlock],
-    required: &Required,
-) -> Result<bool> {
-    if retained.iter().any(|it| it.block.sampled_from.is_some()) {
-        return Ok(false);
+    segments: &[Arc<IndexSegment>],
+    by: DiscardedBy,
+) -> Result<Vec<(Arc<IndexSegment>, Arc<TableDirectory>)>> {
+    let (reader, tenant) = (sources.segments()?, sources.tenant());
+    let mut counting = Vec::new();
+    let mut reading = Vec::new();
+    for segment in segments.iter().filter(|segment| !segment.is_cut_origin()) {
+        if let Some(tables) = segment.discarded_tables(by) {
+            reading
+                .push(reader.section::<TableDirectory>(tenant, segment, tables.directory).boxed());
+        } else if by == DiscardedBy::Names && segment.has_old_counts() {
+            let old = TableReader { segments: reader, tenant, segment };
+            reading.push(migration::future_directory(old).boxed());
+        } else {
+            continue;
+        }
+        counting.push(segment.clone());
     }
-    let rows = rollup_rows(sources, part, rollup.minutes()).await?;
-    let in_span_table =
-        |it: &IndexSegment| it.tables.as_ref().and_then(|it| it.spans).map_or(0, |it| it.spans);
-    let mut spans: u64 =
-        part.segments.iter().map(|it| it.totals.spans.saturating_sub(in_span_table(it))).sum();
-    // A rollup is read whole, but a query that names a value reads only a part of the span table.
-    if required.values.is_empty() {
-        spans += retained.iter().map(|it| it.block.meta.total_spans).sum::<u64>();
-    }
-    Ok(rows <= SMALL_ROLLUP_ROWS.max(spans))
-}
-
-/// Returns true if a rollup may have the exact counts of discarded spans in some of the `estimated` seconds.
-fn is_exact_in(rollup: &RollupQuery, part: &IndexedPart, estimated: &Ranges) -> bool {
-    let times_of = |is_meant: fn(&IndexSegment) -> bool| -> Ranges {
-        let times = part.segments.iter().filter(|it| is_meant(it)).flat_map(|it| it.times.ranges());
-        // A span that starts exactly at a full second is in the second before it.
-        times.map(|it| it.start.saturating_sub(1)..it.end).collect()
-    };
-    let downsampled = times_of(|it| it.stage_nanos > 0).with(&part.unaccounted);
-    let lost =
-        estimated.without(&estimated.without(&downsampled)).without(rollup.minutes().cut_seconds());
-    times_of(|it| it.rollup.is_some() && it.counts_downsampled()).meets(&lost)
+    Ok(counting.into_iter().zip(try_join_all(reading).await?).collect())
 }

@@ -21,7 +21,7 @@ use skein_summary::tables::{
     ChosenPage, Cover, SpanBatch, SpanQuery, TableFilter, TableReader, WantedRows,
 };
 
-use super::{CHEAP_ROWS, FetchedChunk, HELD, Planning, TableScan};
+use super::{CHEAP_ROWS, FetchedChunk, HELD, Planning, TableScan, Unweighted};
 use crate::{
     scan::Partition,
     table_pruning::{Pruning, SEGMENTS_AT_ONCE, serials_of},
@@ -89,8 +89,9 @@ struct Remainder<'a> {
     seconds: [Arc<Ranges>; 2],
     /// The seconds that an end of an interval cuts. Only a block has the exact start times.
     cut: Ranges,
-    /// The seconds in which downsampled spans need their weights, which only a block has.
+    /// The seconds of the query in which downsampled spans may have weights.
     weighted: Ranges,
+    unweighted: &'a Unweighted,
     deleted: Arc<DeletedGroups>,
 }
 
@@ -219,11 +220,8 @@ impl SpanPages {
             query: Arc::new(query),
             deleted,
             blocks: blocks.into_iter().map(entry).collect(),
-            weighted: if segment.has_kept_all {
-                Ranges::default()
-            } else {
-                demand.seconds.without(&planning.unweighted)
-            },
+            weighted: if segment.has_kept_all { Ranges::default() } else { demand.seconds.clone() },
+            unweighted: &planning.unweighted,
             cut: demand.seconds.without(&seconds),
             seconds: [seconds.clone(), seconds.without(&covered)].map(Arc::new),
         };
@@ -287,6 +285,17 @@ impl SpanPages {
 }
 
 impl Remainder<'_> {
+    /// Returns true if spans of `block` that start in `seconds` need their weights, which only the block has.
+    fn needs_weights(&self, block: &ChosenBlock, seconds: &Ranges) -> bool {
+        if block.meta().downsampled.is_none() {
+            return false;
+        }
+        match self.unweighted.seconds_in(&block.visible.block) {
+            Some(unweighted) => seconds.without(unweighted).meets(&self.weighted),
+            None => seconds.meets(&self.weighted),
+        }
+    }
+
     /// Returns no pages and no row groups if `batch` lacks a column, or if a scan is cheaper.
     async fn pages_of(&self, batch: &SpanBatch) -> Result<SpanPages> {
         let (mut own, mut wanted) = (SpanPages::default(), WantedRows::default());
@@ -294,7 +303,7 @@ impl Remainder<'_> {
             if let Some((block, at)) = self.blocks.get(&group.serial)
                 && block.has_group(group.number as usize)
                 && !self.deleted.has(&block.visible.block, group.number)
-                && (block.meta().downsampled.is_none() || !group.seconds.meets(&self.weighted))
+                && !self.needs_weights(block, &group.seconds)
             {
                 wanted.add(group, &block.visible.hidden, &self.seconds[*at]);
                 own.groups.insert((group.serial, group.number));

@@ -292,7 +292,6 @@ impl Tails {
         let blocks = view.blocklist.live().iter().map(|meta| meta.id).collect();
         let work = Work::Index {
             blocks,
-            needs_rollup: false,
             block_bytes_max: None,
             window_nanos: u64::MAX,
             merges_small,

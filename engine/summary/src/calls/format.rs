@@ -15,7 +15,7 @@ use skein_spans::TraceId;
 
 use super::{Connection, Edge, GroupCalls, LinkTarget, StoredLink, TraceTimes};
 use crate::{
-    rollup::bytes::{Reader, corrupt, write_bytes, write_varint},
+    bytes::{Reader, corrupt, write_bytes, write_varint},
     tables::{compressed, decompressed, read_ranges, write_ranges},
 };
 

@@ -11,7 +11,7 @@ use twox_hash::XxHash64;
 
 use super::{Edge, GroupCalls, TraceTimes, decode_chunk, encode_chunk, format::write_all};
 use crate::{
-    rollup::bytes::{Reader, corrupt, write_bytes},
+    bytes::{Reader, corrupt, write_bytes},
     tables::{compressed, decompressed, read_ranges, write_ranges},
 };
 

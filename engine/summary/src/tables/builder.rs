@@ -27,7 +27,8 @@ use super::{
     directory::{DroppedDimension, Member, TableChunk, TableDirectory},
     extraction::{Extraction, rows_starting_in},
     layout::{
-        COUNTS_TABLE, DimensionSet, FINE_TABLES, SERVICE, SERVICE_MINUTES_TABLE, TABLES, is_base,
+        COUNTS_TABLE, DimensionSet, FINE_TABLES, MONTH_TABLES, SERVICE, SERVICE_MINUTES_TABLE,
+        TABLES, is_base,
     },
     ranges_of,
     reuse::Reuse,
@@ -54,6 +55,9 @@ const COUNTED_MINUTES_FACTOR: f64 = 1.5;
 const REDUNDANT_FACTOR: f64 = 0.125;
 /// A table is not counted if it is predicted to have this many times the rows that it may have.
 const HOPELESS_FACTOR: f64 = 1.2;
+/// In a final segment, each of the [`MONTH_TABLES`] may have this many rows, however few spans they count.
+/// They then save requests rather than work: a scan needs several per block.
+const FINAL_ROWS: f64 = 10_000.0;
 const HOUR_SECONDS: u64 = 3_600;
 /// The most ranges in the seconds of a row group.
 pub(super) const GROUP_RANGES_MAX: usize = 4;
@@ -70,7 +74,7 @@ const PATCH_FACTOR: u64 = 5;
 /// The bounds of rollup tables.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TableLimits {
-    /// A smaller block is always scanned.
+    /// A smaller block is scanned until its segment is [final](Tables::is_final).
     pub block_spans_min: u64,
     /// A chunk with more rows per span is left out.
     pub rows_per_span_max: f64,
@@ -150,6 +154,7 @@ pub struct TablesBuilder {
     memory_bytes: usize,
     directory: TableDirectory,
     spans: u64,
+    is_final: bool,
     /// The WALs that the members come from. A row group has the spans of only one.
     logs: BTreeSet<String>,
     /// The highest rate in a row group so far.
@@ -182,6 +187,7 @@ impl TablesBuilder {
             memory_bytes: memory_bytes as usize,
             directory: TableDirectory::default(),
             spans,
+            is_final: false,
             logs: BTreeSet::new(),
             spans_per_second: 0.0,
             hopeless: BTreeMap::new(),
@@ -190,6 +196,14 @@ impl TablesBuilder {
             additions: 0,
             sparse_rows,
             finished: Vec::new(),
+        }
+    }
+
+    /// Declares that the segment is [final](Tables::is_final). It must precede all frames.
+    pub fn mark_final(&mut self) {
+        self.is_final = true;
+        for table in MONTH_TABLES {
+            self.sparse_rows[table] = self.sparse_rows[table].max(FINAL_ROWS);
         }
     }
 
@@ -279,6 +293,8 @@ impl TablesBuilder {
                 // A fine table may also spend its allowance, which counts all spans.
                 let allowance = if FINE_TABLES.contains(&table) {
                     self.limits.rows_per_span_max * FINE_FRACTION / sample.counted_share()
+                } else if self.is_final && MONTH_TABLES.contains(&table) {
+                    FINAL_ROWS / traffic.spans
                 } else {
                     0.0
                 };

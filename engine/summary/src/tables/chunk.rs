@@ -16,9 +16,9 @@ use super::{
     layout::{COUNTS_TABLE, TABLES, Table},
     spreads::Spreads,
 };
-use crate::rollup::{
+use crate::{
     bytes::{Reader, corrupt, write_bytes, write_signed, write_varint},
-    key::{read_value, write_value},
+    stored_value::{read_value, write_value},
 };
 
 /// A longer value is dropped.

@@ -12,7 +12,7 @@ use super::{
     chunk::{compressed, decompressed},
     layout::TABLES,
 };
-use crate::rollup::bytes::{Reader, corrupt, write_bytes, write_varint};
+use crate::bytes::{Reader, corrupt, write_bytes, write_varint};
 
 /// A block that the tables count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

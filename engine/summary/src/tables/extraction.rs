@@ -30,7 +30,6 @@ use super::{
     layout::{DimensionSet, KIND, NAME, OPERATION_KEYS, PARENT, RESOURCE, SPAN, STATUS},
     second_of,
 };
-use crate::rollup::rollup_needs;
 
 /// A frame has no rows for the instance tables if its resources times their keys are more.
 const RESOURCE_VALUES_MAX: usize = 1 << 19;
@@ -45,16 +44,33 @@ fn span_field(key: &str) -> FieldRef {
     FieldRef::Attribute { scope: AttributeScope::Span, name: key.to_owned() }
 }
 
+pub(super) fn service_field() -> FieldRef {
+    FieldRef::Attribute { scope: AttributeScope::Resource, name: "service.name".to_owned() }
+}
+
+/// Returns the columns with the times, service, name, kind and status of spans, and their parents.
+pub fn name_needs(source: &SourceRef) -> ColumnNeeds {
+    use Intrinsic::{Duration, Kind, Name, NestedSetParent, Status};
+    let mut needs = ColumnNeeds::default();
+    FrameTraces::add_needs(&mut needs, source);
+    needs.add(Column::StartOffset);
+    needs.add_field(&service_field(), source);
+    for intrinsic in [Name, Kind, Status, NestedSetParent, Duration] {
+        needs.add_field(&FieldRef::Intrinsic(intrinsic), source);
+    }
+    needs
+}
+
 /// Returns the columns from which tables are counted. `custom` are the tenant's own attributes.
 pub fn table_needs(source: &SourceRef, custom: &[String]) -> ColumnNeeds {
-    let mut needs = rollup_needs(source);
+    let mut needs = name_needs(source);
     needs.add(Column::Resource);
     OPERATION_KEYS.iter().for_each(|key| needs.add_field(&span_field(key), source));
     custom.iter().for_each(|key| needs.add_field(&span_field(key), source));
     needs
 }
 
-fn starts_of(frame: &Frame) -> Result<Vec<u64>> {
+pub(super) fn starts_of(frame: &Frame) -> Result<Vec<u64>> {
     let offsets = frame.ints(Column::StartOffset)?.values();
     let mut starts = Vec::with_capacity(frame.len());
     for (start, rows) in FrameTraces::of(frame)?.iter() {
@@ -222,7 +238,7 @@ impl<'a> Extraction<'a> {
         for span in &self.spans {
             lists[span.row] = by_group[span.group as usize];
         }
-        if set == DimensionSet::Operation {
+        if set.has(NAME, custom) {
             let names = frame.vector(&FieldRef::Intrinsic(Intrinsic::Name))?;
             trie.extend(&mut lists, &self.of_vector(NAME, &names));
         }

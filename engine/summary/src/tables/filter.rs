@@ -19,7 +19,6 @@ use super::{
     rounded_out,
     unscoped::ResourceKeys,
 };
-use crate::rollup::query::asks_for_sign;
 
 pub(super) const DURATION_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::Duration);
 pub(super) const PARENT_FIELD: FieldRef = FieldRef::Intrinsic(Intrinsic::NestedSetParent);
@@ -495,6 +494,15 @@ fn is_at_boundary(lhs: &FieldExpr, op: CompareOp, rhs: &FieldExpr) -> bool {
         (FieldExpr::Field(field), FieldExpr::Literal(Static::Duration(it) | Static::Int(it))) => {
             *field == DURATION_FIELD && is_threshold(op, *it)
         }
+        _ => false,
+    }
+}
+
+/// Returns true if `n op other` has the same result for all `n` from 0 on.
+fn asks_for_sign(op: CompareOp, other: &FieldExpr) -> bool {
+    match other {
+        FieldExpr::Literal(Static::Int(0)) => matches!(op, CompareOp::Lt | CompareOp::Ge),
+        FieldExpr::Literal(Static::Int(number)) => *number < 0,
         _ => false,
     }
 }

@@ -15,6 +15,9 @@ pub(super) const STATUS: &str = "status";
 /// `nestedSetParent`: -1 for a root span, and 0 for all others.
 pub(super) const PARENT: &str = "parent";
 
+/// The dimensions of [`DimensionSet::Names`].
+pub(super) const NAME_DIMENSIONS: [&str; 5] = [SERVICE, NAME, KIND, STATUS, PARENT];
+
 // Only the span table has these dimensions.
 pub(super) const DURATION: &str = "duration";
 pub(super) const STATUS_MESSAGE: &str = "statusMessage";
@@ -122,6 +125,9 @@ pub(super) enum DimensionSet {
     /// [`SERVICE_KEYS`], without the minima, maxima and sums of durations. Those are most of the bytes,
     /// so a large tenant can afford one second for all spans, too.
     Counts,
+    /// The name of the service and of the span. Only discarded spans are counted by these, in the place of
+    /// the [operation tables](NAME_MINUTES_TABLE).
+    Names,
 }
 
 impl DimensionSet {
@@ -135,13 +141,16 @@ impl DimensionSet {
     /// Returns the keys of the set's span attributes. `custom` are those that the tenant lists.
     pub(super) fn span_keys(self, custom: &[String]) -> Vec<&str> {
         match self {
-            Self::Service | Self::Instance | Self::Root | Self::Counts => Vec::new(),
+            Self::Service | Self::Instance | Self::Root | Self::Counts | Self::Names => Vec::new(),
             Self::Operation => OPERATION_KEYS.to_vec(),
             Self::Custom => custom.iter().map(String::as_str).collect(),
         }
     }
 
     pub(super) fn has(self, dimension: &str, custom: &[String]) -> bool {
+        if self == Self::Names {
+            return NAME_DIMENSIONS.contains(&dimension);
+        }
         if let Some(key) = dimension.strip_prefix(RESOURCE) {
             return self == Self::Instance
                 || SERVICE_KEYS.contains(&key)
@@ -164,6 +173,7 @@ impl DimensionSet {
             Self::Custom => "custom",
             Self::Root => "root",
             Self::Counts => "counts",
+            Self::Names => "names",
         }
     }
 
@@ -217,6 +227,10 @@ pub(super) const TABLES: [Table; 11] = [
 
 /// The table of [`DimensionSet::Service`] at the usual step of a dashboard.
 pub(super) const SERVICE_MINUTES_TABLE: usize = 1;
+/// The minute table with span names. It is followed by its hour table.
+pub(super) const NAME_MINUTES_TABLE: usize = 5;
+/// The hour tables of services and operations, which answer the usual panels of a month.
+pub(super) const MONTH_TABLES: [usize; 2] = [SERVICE_MINUTES_TABLE + 1, NAME_MINUTES_TABLE + 1];
 /// The only table of [`DimensionSet::Root`].
 pub(super) const ROOT_TABLE: usize = 9;
 /// The only table of [`DimensionSet::Counts`].

@@ -12,7 +12,7 @@ use skein_series::{
 };
 use skein_spans::value::Value;
 use skein_traceql::{
-    FieldExpr, FieldRef, MetricsFunction, Pipeline, SpansetExpr, SpansetOp, Stage,
+    FieldExpr, FieldRef, MetricsFunction, OverTime, Pipeline, SpansetExpr, SpansetOp, Stage,
 };
 
 use super::{
@@ -30,14 +30,16 @@ use super::{
 /// A metrics query that tables can answer.
 #[derive(Debug, Clone)]
 pub struct TableQuery {
-    filter: TableFilter,
-    intervals: Intervals,
+    pub(super) filter: TableFilter,
+    pub(super) intervals: Intervals,
     cells: CellKind,
     /// The field whose values the function takes, if they come from keys and not from duration classes.
     value: Option<FieldRef>,
     by: Vec<FieldRef>,
     by_end: bool,
     has_exemplars: bool,
+    /// True for `min_over_time` and `max_over_time`.
+    pub(super) needs_extremes: bool,
 }
 
 impl TableQuery {
@@ -86,6 +88,10 @@ impl TableQuery {
             by: function.by().to_vec(),
             by_end: own.by_end,
             has_exemplars: own.exemplars > 0,
+            needs_extremes: matches!(
+                function,
+                MetricsFunction::OverTime { function: OverTime::Min | OverTime::Max, .. }
+            ),
         })
     }
 

@@ -6,8 +6,8 @@
 //! gone since, for whatever reason, the seconds of their row groups are **stale**. Queries read
 //! stale seconds from the span table or from blocks, and the next segment merge counts them again.
 //!
-//! So these tables can be lost at any time. Only the tables of `discarded` spans, and the
-//! [`rollup`](crate::rollup), have counts that no block has.
+//! So these tables can be lost at any time. Only the tables of `discarded` spans have counts that no
+//! block has.
 //!
 //! Like the interval of a metrics query, a second excludes its start and includes its end.
 //!
@@ -24,6 +24,7 @@
 //! | `reuse` | chooses the chunks that a segment merge takes over |
 //! | `spans` | the span table, which has a row per span and is sorted by service |
 //! | `discarded` | the tables of the spans that downsampling has dropped |
+//! | [`migration`] | converts the rollups of Skein 0.6 and earlier to such tables |
 //! | `filter` | decides which conditions tables can evaluate |
 //! | `precision` | decides how much a condition must know about a field |
 //! | `key_span` | evaluates conditions for a key |
@@ -46,6 +47,7 @@ mod filter;
 mod key_span;
 mod layout;
 mod metrics;
+pub mod migration;
 mod precision;
 mod reader;
 mod reuse;
@@ -66,8 +68,8 @@ pub use self::{
     classes::is_threshold,
     cover::{Cover, Demand},
     directory::{Member, TableChunk, TableDirectory},
-    discarded::{DiscardedBuilder, Mask, cover_discarded},
-    extraction::{rows_starting_in, table_needs},
+    discarded::{DiscardedBuilder, DiscardedCovers, Mask, start_seconds},
+    extraction::{name_needs, rows_starting_in, table_needs},
     filter::{OrScan, TableFilter},
     metrics::TableQuery,
     reader::TableReader,

@@ -1,6 +1,11 @@
 //! Reads the tables of one index segment.
 
-use std::{collections::BTreeSet, ops::Range, slice, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    slice,
+    sync::Arc,
+};
 
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
@@ -98,6 +103,26 @@ impl<'a> TableReader<'a> {
         let fetch = |place| self.chunk(place, ChunkParts::default()).boxed();
         let fetches: Vec<_> = places.into_iter().map(fetch).collect();
         stream::iter(fetches).buffered(CHUNKS_AT_ONCE).boxed()
+    }
+
+    /// Returns the spans in the tables of `directory` that have this resolution, by the first second of their
+    /// slot. Cost: one request per chunk.
+    pub async fn spans_per_slot(
+        self,
+        directory: &TableDirectory,
+        slot_seconds: u64,
+    ) -> Result<BTreeMap<u64, u64>> {
+        let mut places = directory.chunks.clone();
+        places.retain(|place| TABLES[place.table].slot_seconds == slot_seconds);
+        let mut chunks = self.counts_of(places);
+        let mut spans: BTreeMap<u64, u64> = BTreeMap::new();
+        while let Some(chunk) = chunks.try_next().await? {
+            chunk.visit_runs(|run| {
+                run.iter().for_each(|row| *spans.entry(row.second).or_default() += row.count);
+                Ok(())
+            })?;
+        }
+        Ok(spans)
     }
 
     /// Returns those of `seconds` in which a counted span that passes `filter` may start. Stale

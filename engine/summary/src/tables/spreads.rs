@@ -10,7 +10,7 @@ use skein_base::error::Result;
 use skein_series::sketch::Accuracy;
 
 use super::chunk::Row;
-use crate::rollup::bytes::{Reader, corrupt, write_varint};
+use crate::bytes::{Reader, corrupt, write_varint};
 
 /// A duration class lies within a power of two, so it meets at most 25 buckets.
 const SLOTS: usize = 32;

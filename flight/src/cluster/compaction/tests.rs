@@ -75,7 +75,6 @@ fn job() -> Job {
     let blocks = [1, 2].map(BlockId::from_u128).to_vec();
     let work = Work::Index {
         blocks,
-        needs_rollup: false,
         block_bytes_max: None,
         window_nanos: 7,
         merges_small: true,

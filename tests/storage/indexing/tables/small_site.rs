@@ -49,7 +49,7 @@ async fn requests_with(blocks_per_day: u64, habits: Habits) -> u64 {
 fn the_requests_of_a_cold_panel_follow_the_days_and_not_the_blocks() {
     const fn habits<const HAS_AGGREGATES: bool>() -> Habits {
         let limits = |it: &mut skein_compact::jobs::JobLimits| {
-            (it.patch_spans, it.rollup_fraction) = (BLOCK_TRACES, 0.0);
+            it.patch_spans = BLOCK_TRACES;
             it.tables = TableLimits { block_spans_min: 3 * BLOCK_TRACES, ..TableLimits::ALWAYS };
             if !HAS_AGGREGATES {
                 it.tables.rows_per_span_max = 0.0;

@@ -41,7 +41,7 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     fn of(visible: &VisibleBlock) -> Self {
-        let VisibleBlock { block, hidden, .. } = visible;
+        let VisibleBlock { block, hidden } = visible;
         Self { serial: block.serial, meta: block.meta.clone(), hidden: hidden.clone() }
     }
 }

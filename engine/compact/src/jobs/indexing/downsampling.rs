@@ -10,7 +10,7 @@ use skein_base::error::{Error, Result};
 use skein_catalog::{
     kept,
     lookback::holders_of_hashes,
-    manifest::{DiscardedTables, IndexSegment},
+    manifest::{IndexSegment, Tables},
     ranges::Ranges,
     segment::{SegmentWriter, VisibleBlock, trace_hash},
 };
@@ -149,7 +149,8 @@ impl Downsampling {
     }
 
     /// Appends the tables of the visible rows of `plan` that are not `taken` to a patch or by a deletion.
-    /// There are none after the last rule has ended, or if the counts of an input are already estimates.
+    /// There are none after the last rule has ended. Inputs whose counts are already estimates are left out:
+    /// their retained traces keep their weights.
     /// Errors: those of the store, `Data`.
     pub(super) async fn count_discarded(
         &self,
@@ -157,16 +158,19 @@ impl Downsampling {
         holders: &Holders,
         plan: &Plan,
         taken: &BTreeMap<usize, Ranges>,
+        tables: &mut Tables,
         out: &mut SegmentWriter,
-    ) -> Result<Option<DiscardedTables>> {
+    ) -> Result<()> {
+        let mut counted: Vec<usize> = plan.holders.iter().copied().collect();
+        counted.retain(|&at| holders[at].meta.total_spans > 0);
+        let has_spans = !counted.is_empty();
+        counted.retain(|&at| indexing.counter_of(&holders[at]).is_some());
+        if self.only.is_some() || has_spans && counted.is_empty() {
+            return Ok(());
+        }
         let mut rows = Vec::new();
-        for &at in &plan.holders {
+        for at in counted {
             let holder = &holders[at];
-            if self.only.is_some()
-                || indexing.counter_of(holder).is_none() && holder.meta.total_spans > 0
-            {
-                return Ok(None);
-            }
             let all: Ranges = std::iter::once(0..holder.meta.total_spans).collect();
             let others = holder.hidden.with(taken.get(&at).unwrap_or(&Ranges::default()));
             rows.push((holder.meta.clone(), all.without(&others)));
@@ -179,9 +183,8 @@ impl Downsampling {
             out,
         };
         writer
-            .count(&indexing.reads, rows, serials, &indexing.manifest.rollup_attributes)
+            .count(&indexing.reads, rows, serials, &indexing.manifest.rollup_attributes, tables)
             .await
-            .map(Some)
     }
 
     /// Returns the serials of the blocks that may have a trace that stays, or a listed one.
@@ -194,8 +197,8 @@ impl Downsampling {
         Ok(Ranges::of(hits.into_iter().map(|(_, serial)| serial)))
     }
 
-    /// Returns the visible traces of a holder that stay, and those that a deletion removes. Rollups
-    /// go on counting the other traces, but must lose the deleted ones.
+    /// Returns the visible traces of a holder that stay, and those that a deletion removes. The tables
+    /// of discarded spans count the other traces, but not the deleted ones.
     async fn pieces(
         &self,
         indexing: &IndexJob<'_>,

@@ -20,9 +20,6 @@ pub(super) struct Holder {
     pub(super) serial: Option<u64>,
     /// The rows that earlier jobs have hidden.
     pub(super) hidden: Ranges,
-    /// The serial as whose rows a rollup counts its visible rows: its own, or that of the block from
-    /// which they were downsampled. None if no rollup counts them.
-    pub(super) counted_in: Option<u64>,
     /// See [`IndexedBlock::origin`](skein_catalog::segment::IndexedBlock::origin).
     pub(super) origin: Option<u64>,
     /// The Unix seconds of an indexed block.
@@ -79,7 +76,6 @@ impl Holders {
             meta: meta.clone(),
             serial: None,
             hidden: Ranges::default(),
-            counted_in: None,
             origin: None,
             times: Ranges::default(),
             is_downsampled_now: false,
@@ -106,13 +102,12 @@ impl Holders {
 
     /// Adds an indexed block unless it is a holder already, and returns its position.
     pub(super) fn add(&mut self, visible: VisibleBlock) -> usize {
-        let VisibleBlock { block, hidden, in_rollup } = visible;
+        let VisibleBlock { block, hidden } = visible;
         *self.by_serial.entry(block.serial).or_insert_with(|| {
             self.all.push(Holder {
                 meta: block.meta.clone(),
                 serial: Some(block.serial),
                 hidden,
-                counted_in: in_rollup.then(|| block.counted_in.unwrap_or(block.serial)),
                 origin: block.origin(),
                 times: block.times.clone(),
                 is_downsampled_now: false,

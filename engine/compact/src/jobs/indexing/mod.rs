@@ -53,9 +53,9 @@ use self::{
     downsampling::Downsampling,
     holders::{Holder, Holders, Piece},
     logged::Logged,
-    patches::{Counting, Patches},
+    patches::{Origin, Patches},
     split::{Found, Search},
-    survey::{Correction, Member},
+    survey::Member,
 };
 pub(super) use self::{patches::LONG_TRACE_SECONDS, small::is_small};
 use super::{
@@ -191,11 +191,11 @@ pub(super) async fn run(
 }
 
 impl IndexJob<'_> {
-    /// Returns the segment that accounts for the visible rows of `holder`, and true if its rollup counts them.
-    fn counter_of(&self, holder: &Holder) -> Option<(BlockId, bool)> {
+    /// Returns the segment that accounts for the visible rows of `holder`.
+    fn counter_of(&self, holder: &Holder) -> Option<BlockId> {
         let origin = holder.origin?;
         let segment = self.manifest.segment_of(origin).filter(|it| it.accounts_for(origin))?;
-        Some((segment.id, holder.counted_in.is_some()))
+        Some(segment.id)
     }
 
     async fn attempt(
@@ -238,13 +238,8 @@ impl IndexJob<'_> {
         for at in taken.keys().chain(&merged.holders).copied().collect::<BTreeSet<_>>() {
             purge::examine(self, &mut holders, at).await?;
         }
-        let removed: Vec<_> =
-            moved.extract_if(.., |it| self.deletions.deletes(it[0].trace)).collect();
+        moved.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
         let sorted = patches::sort(self, &holders, moved);
-        // The other rows stay in their rollup, like those that are downsampled away.
-        let recounted = sorted.iter().filter(|(it, _)| !matches!(it.counting, Counting::Before(_)));
-        let mut hidden = hidden_by(recounted.flat_map(|(_, own)| own).chain(&removed).flatten());
-        hidden.retain(|&at, _| !holders[at].is_downsampled_now || holders[at].counted_in.is_some());
         let mut written = patches.write(self, &holders, &plan, &logged, sorted).await?;
 
         // Only a patch can take over the `wal` of a block, even of one without spans.
@@ -262,7 +257,7 @@ impl IndexJob<'_> {
         }
         let met = purge::met(self, &holders, &taken, &emptied);
 
-        let (mut members, mut corrections) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
         let mut hidden_rows = DeletionVectors::default();
         for at in staying.into_iter().filter(|&at| holders[at].serial.is_none()) {
             let serial = self.manifest.next_serial + members.len() as u64;
@@ -272,21 +267,19 @@ impl IndexJob<'_> {
                 let serials = &mut found.vacated[position].1;
                 *serials = serials.with(&Ranges::of([serial]));
             }
-            let counting =
-                if meta.downsampled.is_some() { Counting::Never } else { Counting::Here };
+            let origin = if meta.downsampled.is_some() { Origin::Unknown } else { Origin::Itself };
             let hidden = hidden.unwrap_or_default();
-            members.push(Member { serial, meta, hidden, is_patch: false, counting });
+            members.push(Member { serial, meta, hidden, is_patch: false, origin });
         }
-        for (meta, counting) in written {
+        for (meta, origin) in written {
             let (serial, meta) = (self.manifest.next_serial + members.len() as u64, Arc::new(meta));
             let hidden = Ranges::default();
-            members.push(Member { serial, meta, hidden, is_patch: true, counting });
+            members.push(Member { serial, meta, hidden, is_patch: true, origin });
         }
-        for (at, rows) in hidden {
-            let Some(serial) = holders[at].serial else { continue };
-            hidden_rows.0.insert(serial, rows.clone());
-            if let Some(serial) = holders[at].counted_in {
-                corrections.push(Correction { serial, meta: holders[at].meta.clone(), rows });
+        for (&at, rows) in &taken {
+            // A block that is downsampled now is dropped as a whole.
+            if let Some(serial) = holders[at].serial.filter(|_| !holders[at].is_downsampled_now) {
+                hidden_rows.0.insert(serial, rows.clone());
             }
         }
 
@@ -294,18 +287,18 @@ impl IndexJob<'_> {
         let mut segment = None;
         if !members.is_empty() {
             let inputs = new.len().max(plan.holders.len());
-            let surveyed = survey::read(self, &members, &corrections, inputs > 1, &mut out).await?;
+            let surveyed = survey::read(self, &members, inputs > 1, &mut out).await?;
             let Some(surveyed) = surveyed else { return Ok(Ending::TooLarge(inputs)) };
             let (mut sections, blocks);
             (sections, blocks, out) = surveyed.write(self, &members, out).await?;
             if let (Some(downsampling), Some(tables)) = (&self.downsampling, &mut sections.tables) {
-                tables.discarded =
-                    Box::pin(downsampling.count_discarded(self, &holders, &plan, &taken, &mut out))
-                        .await?;
+                Box::pin(
+                    downsampling.count_discarded(self, &holders, &plan, &taken, tables, &mut out),
+                )
+                .await?;
             }
             let sections = IndexSegment {
                 compared_from: found.compared_from,
-                hides: Ranges::of(corrections.iter().map(|correction| correction.serial)),
                 ..self.with_inputs(sections, &holders, &plan, &met)
             };
             segment = Some(self.describe(sections, &blocks, &hidden_rows, &mut out)?);
@@ -342,10 +335,7 @@ impl IndexJob<'_> {
         met: &[Met],
     ) -> IndexSegment {
         let inputs = || plan.holders.iter().map(|&at| &holders[at]);
-        let mut clean_of = self.deletions.ids();
-        // The corrections for indexed rows have the names of their spans.
-        clean_of.retain(|&id| !met.iter().any(|met| met.deletion == id && met.was_indexed));
-        // Its corrections and its gaps concern the times of spans that no patch has.
+        // Its tables of discarded spans and its gaps concern the times of spans that no patch has.
         let mut times: Ranges = inputs().flat_map(|it| it.times.ranges().to_vec()).collect();
         let arrival = inputs().map(|it| it.meta.created_unix_nano).max().unwrap_or(0);
         if self.downsampling.as_ref().is_some_and(|it| it.only.is_some()) {
@@ -364,8 +354,7 @@ impl IndexJob<'_> {
             times: met.iter().fold(times, |all, met| all.with(&met.times)),
             stage_nanos: plan.stage_nanos,
             purged_of: self.deletions.ids(),
-            swept_of: clean_of.clone(),
-            clean_of,
+            clean_of: self.deletions.ids(),
             ..segment
         }
     }
@@ -388,7 +377,7 @@ impl IndexJob<'_> {
             last_arrival_unix_nano: arrivals().fold(segment.last_arrival_unix_nano, u64::max),
             serials: Ranges::of(all.iter().map(|block| block.serial)),
             times: times.with(&segment.times).coarsened(SEGMENT_TIMES_MAX),
-            hides: Ranges::of(hidden.0.keys().copied()).with(&segment.hides).coarsened(HIDES_MAX),
+            hides: Ranges::of(hidden.0.keys().copied()).coarsened(HIDES_MAX),
             totals: metas().map(Totals::of).fold(Totals::default(), Totals::plus),
             blocks: out.append(&blocks.encode()?),
             hidden: if hidden.0.is_empty() { None } else { Some(out.append(&hidden.encode()?)) },

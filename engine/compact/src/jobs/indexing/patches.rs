@@ -1,9 +1,9 @@
 //! Copies traces to patches. A patch is an ordinary block, but it gets its `meta.json` only after
 //! the manifest names it.
 //!
-//! A rollup counts each span once and without its weight, and a scan must skip just the counted
-//! spans. So traces that are [counted](Counting) differently never share a patch. Nor do traces with
-//! weights share one with others, since a block is either downsampled or not.
+//! The tables of discarded spans complement the retained spans of a block as long as its origin is accounted
+//! for. So traces of different [origins](Origin) never share a patch. Nor do traces with weights share one
+//! with others, since a block is either downsampled or not.
 
 use std::{
     cmp::Reverse,
@@ -40,18 +40,15 @@ const READS_AT_ONCE: usize = 4;
 /// A trace whose pieces start further apart will probably grow, and be copied again.
 pub(in crate::jobs) const LONG_TRACE_SECONDS: u64 = 900;
 
-/// The rollup that counts the rows of a block of the new segment.
+/// The [origin](skein_catalog::segment::IndexedBlock::origin) of a block of the new segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Counting {
-    /// The rollup of an older segment goes on counting them as rows of the block with this serial.
-    Before(u64),
-    /// None does, but the tables of discarded spans complement them. Has the serial of their origin, or
-    /// None for changed traces, whose patch may outlive that origin and so becomes its own.
-    Tables(Option<u64>),
-    /// None does, because they may stand for spans that no rollup has counted.
-    Never,
-    /// That of the new segment, if it gets one.
-    Here,
+pub(super) enum Origin {
+    /// The block itself. It has no weights, or its traces have changed, and may outlive their old origin.
+    Itself,
+    /// The block with this serial, from which its traces were downsampled.
+    Block(u64),
+    /// Its weights may stand for spans that were never counted.
+    Unknown,
 }
 
 /// The properties that all traces of a patch share. Ordinary patches sort last, so that earlier
@@ -59,7 +56,7 @@ pub(super) enum Counting {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Kind {
     is_ordinary: bool,
-    pub(super) counting: Counting,
+    origin: Origin,
     /// Keeps traces apart that arrived over two days apart, as after an old block has come back. A patch
     /// gets the arrival of its newest source, which would prolong the retention of the older ones.
     period: u64,
@@ -72,29 +69,26 @@ pub(super) type Sorted = BTreeMap<Kind, Vec<Vec<Piece>>>;
 pub(super) fn sort(indexing: &IndexJob<'_>, holders: &Holders, traces: Vec<Vec<Piece>>) -> Sorted {
     let counters: Vec<_> = holders.iter().map(|holder| indexing.counter_of(holder)).collect();
     // The blocks that one segment accounts for share its fate, so one serial can stand for all of them.
-    let mut serials: BTreeMap<(BlockId, bool), u64> = BTreeMap::new();
+    let mut serials: BTreeMap<BlockId, u64> = BTreeMap::new();
     let window_nanos = indexing.merged_window_nanos.unwrap_or(0).max(24 * HOUR_NANOS);
     let arrival = |it: &Vec<Piece>| holders.patch_arrival(it.iter().map(|it| &holders[it.holder]));
     let (mut sorted, oldest) = (Sorted::new(), traces.iter().map(arrival).min().unwrap_or(0));
     for pieces in traces {
-        let weighted = || pieces.iter().map(|it| &holders[it.holder]).filter(|it| it.has_weights());
         let (first, holder) = (&pieces[0], &holders[pieces[0].holder]);
-        let is_ordinary = weighted().next().is_none();
+        let is_ordinary = !pieces.iter().any(|piece| holders[piece.holder].has_weights());
         let is_unchanged =
             pieces.len() == 1 && first.duplicates.is_empty() && !holder.has_finding(first.trace);
         let is_unaccounted =
             |it: &Piece| holders[it.holder].has_weights() && counters[it.holder].is_none();
-        let counting = match counters[first.holder].zip(holder.origin) {
-            _ if pieces.iter().any(is_unaccounted) => Counting::Never,
-            Some((counter @ (_, has_rollup), serial)) if is_unchanged && !is_ordinary => {
-                let serial = *serials.entry(counter).or_insert(serial);
-                if has_rollup { Counting::Before(serial) } else { Counting::Tables(Some(serial)) }
+        let origin = match counters[first.holder].zip(holder.origin) {
+            _ if pieces.iter().any(is_unaccounted) => Origin::Unknown,
+            Some((counter, serial)) if is_unchanged && !is_ordinary => {
+                Origin::Block(*serials.entry(counter).or_insert(serial))
             }
-            _ if weighted().any(|holder| holder.counted_in.is_none()) => Counting::Tables(None),
-            _ => Counting::Here,
+            _ => Origin::Itself,
         };
         let period = (arrival(&pieces) - oldest) / window_nanos / 2;
-        sorted.entry(Kind { is_ordinary, counting, period }).or_default().push(pieces);
+        sorted.entry(Kind { is_ordinary, origin, period }).or_default().push(pieces);
     }
     sorted
 }
@@ -149,7 +143,7 @@ impl Patches {
         plan: &Plan,
         logged: &Logged,
         sorted: Sorted,
-    ) -> Result<Vec<(BlockMeta, Counting)>> {
+    ) -> Result<Vec<(BlockMeta, Origin)>> {
         let mut written = Vec::new();
         for (kind, mut traces) in long_traces_apart(sorted, indexing.limits.tables) {
             // Row groups are sorted by time too, so few of them are needed for more than one patch.
@@ -164,7 +158,7 @@ impl Patches {
                 let sources: Vec<&Holder> = sources.into_iter().map(|at| &holders[at]).collect();
                 let downsampled =
                     (!kind.is_ordinary).then(|| downsampled(indexing, plan, &sources, own));
-                written.push((completed(meta, holders, &sources, downsampled), kind.counting));
+                written.push((completed(meta, holders, &sources, downsampled), kind.origin));
                 rest = later;
             }
         }
@@ -176,7 +170,7 @@ impl Patches {
                 kept_until_unix_nano: None,
                 ..downsampled(indexing, plan, &sources, &[])
             });
-            written.push((completed(meta, holders, &sources, downsampled), Counting::Never));
+            written.push((completed(meta, holders, &sources, downsampled), Origin::Unknown));
         }
         Ok(written)
     }

@@ -167,7 +167,6 @@ pub(super) fn met(
             }
             if times.len() > known {
                 met.replaced.extend(is_emptied.then_some(holder.meta.id));
-                met.was_indexed |= holder.serial.is_some();
             }
         }
         (!times.is_empty()).then(|| Met { times: times.into_iter().collect(), ..met })

@@ -19,32 +19,25 @@ use skein_summary::{
     calls::GroupCalls,
     columns::ColumnsBuilder,
     names::NamesBuilder,
-    rollup::RollupBuilder,
     substrings::add_substring_hashes,
     tables::{Member as TableMember, SpanTableBuilder, TableLimits, TablesBuilder},
     values::add_value_hashes,
 };
 
-use super::{IndexJob, entries::Entries, patches::Counting};
+use super::{IndexJob, entries::Entries, patches::Origin};
 use crate::jobs::{
-    HOUR_NANOS, SEGMENT_TIMES_MAX, Work,
+    HOUR_NANOS, SEGMENT_TIMES_MAX,
     calls::{CallsWriter, Candidate, TargetSearch, has_call_table},
     computed,
-    loading::{load_all, load_for_rollup},
+    loading::load_all,
     reading::{GroupRows, bits_of, rows_in_group},
 };
 
 /// The most ranges in the times of a block.
 const BLOCK_TIMES_MAX: usize = 4;
 
-/// A segment gets a rollup if at least one in this many of its spans is in a small block.
-const ROLLUP_FROM_ONE_IN: u64 = 10;
-
 /// With two, the next row group is read while the present one is worked on.
 const READS_AT_ONCE: usize = 2;
-
-/// Corrections need few columns, so their time goes into waiting for the store.
-const CORRECTIONS_AT_ONCE: usize = 8;
 
 /// A block of the new segment.
 #[derive(Debug)]
@@ -53,16 +46,7 @@ pub(super) struct Member {
     pub(super) meta: Arc<BlockMeta>,
     pub(super) hidden: Ranges,
     pub(super) is_patch: bool,
-    pub(super) counting: Counting,
-}
-
-/// Rows that the new segment hides, and that the rollup of an older one counts.
-#[derive(Debug)]
-pub(super) struct Correction {
-    /// The serial as whose rows the rollup counts them.
-    pub(super) serial: u64,
-    pub(super) meta: Arc<BlockMeta>,
-    pub(super) rows: Ranges,
+    pub(super) origin: Origin,
 }
 
 /// The facts about the spans of a new segment.
@@ -75,14 +59,11 @@ pub(super) struct Survey {
     values: Option<Entries>,
     names: NamesBuilder,
     columns: ColumnsBuilder,
-    rollup: RollupBuilder,
     tables: TablesBuilder,
     spans: Option<SpanTable>,
     calls: Vec<GroupCalls>,
     /// The memory that is left for `calls`. A segment merge counts the row groups that do not fit.
     call_bytes_left: usize,
-    /// The segment has no `rollup` with more rows per span than this.
-    rollup_fraction: f64,
 }
 
 struct BlockFacts {
@@ -90,23 +71,21 @@ struct BlockFacts {
     first_group: u32,
     created_unix_nano: u64,
     bytes_per_span: u64,
-    is_counted: bool,
     has_weights: bool,
     times: Ranges,
     longest_trace_nanos: u64,
 }
 
-/// Reads the blocks of a segment. If their values, or a rollup that retention rules need, take too
-/// much memory, returns None if `may_give_up`, and otherwise leaves them out. Appends
+/// Reads the blocks of a segment. If their values take too much memory, returns None
+/// if `may_give_up`, and otherwise leaves them out. Appends
 /// the span table to `out`. Errors: those of the store, `Data`.
 pub(super) async fn read(
     indexing: &IndexJob<'_>,
     members: &[Member],
-    corrections: &[Correction],
     may_give_up: bool,
     out: &mut SegmentWriter,
 ) -> Result<Option<Box<Survey>>> {
-    let mut survey = Box::new(Survey::new(members, !corrections.is_empty(), indexing));
+    let mut survey = Box::new(Survey::new(members, indexing));
     let whole = |it: &Member| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
     let wanted = members.iter().map(whole).collect();
     let mut frames = indexing.reads.row_groups(wanted, READS_AT_ONCE, load_all);
@@ -136,12 +115,6 @@ pub(super) async fn read(
         (spans, survey) = indexing.reads.checked(meta, try_join(listed, added).await).await?;
         spans.write_batches(out);
         out.drain().await?;
-        if may_give_up
-            && survey.rollup.has_overflowed()
-            && matches!(indexing.job.work, Work::Index { needs_rollup: true, .. })
-        {
-            return Ok(None);
-        }
         if survey
             .values
             .as_ref()
@@ -155,16 +128,6 @@ pub(super) async fn read(
         }
     }
     survey.spans = Some(computed(move || spans.close_batch().map(|()| spans)).await?.finish(out)?);
-    let wanted = corrections.iter().map(|it| (it.meta.clone(), it.rows.clone())).collect();
-    let mut frames = indexing.reads.row_groups(wanted, CORRECTIONS_AT_ONCE, load_for_rollup);
-    while let Some((GroupRows { block, rows, .. }, frame)) = frames.try_next().await? {
-        let serial = corrections[block].serial;
-        let corrected = computed(move || {
-            survey.rollup.correct(serial, &frame, &bits_of(&rows, frame.len()))?;
-            Ok(survey)
-        });
-        survey = indexing.reads.checked(&corrections[block].meta, corrected.await).await?;
-    }
     Ok(Some(survey))
 }
 
@@ -202,7 +165,7 @@ async fn write_calls(
 }
 
 impl Survey {
-    fn new(members: &[Member], has_corrections: bool, indexing: &IndexJob<'_>) -> Self {
+    fn new(members: &[Member], indexing: &IndexJob<'_>) -> Self {
         let (limits, custom) = (indexing.limits, &indexing.manifest.rollup_attributes);
         let spans = members.iter().map(|member| member.meta.total_spans).sum();
         let mut tables = TablesBuilder::new(limits.tables, custom, spans, limits.job_bytes() / 8);
@@ -214,24 +177,6 @@ impl Survey {
                 TableMember { hidden, groups: Vec::new() },
             );
         }
-        // A rollup goes on for rows that an earlier one has counted: a purge must not lose their counts, and a
-        // scan would add a downsampled row with its weight.
-        let is_weighted =
-            |it: &Member| it.counting == Counting::Here && it.meta.downsampled.is_some();
-        let needs_rollup = members.iter().any(is_weighted)
-            || match indexing.job.work {
-                Work::Index { needs_rollup, .. } => needs_rollup,
-                _ => has_corrections,
-            };
-        // Otherwise it pays only for blocks that are too small for the tables.
-        let small = members.iter().filter(|it| !limits.tables.admit_to_span_table(&it.meta));
-        let small_spans: u64 = small.map(|it| it.meta.total_spans).sum();
-        let pays = small_spans * ROLLUP_FROM_ONE_IN >= spans || limits.rollup_fraction >= 1.0;
-        let rollup_fraction = match (needs_rollup, pays) {
-            (true, _) => 1.0,
-            (false, true) => limits.rollup_fraction,
-            (false, false) => 0.0,
-        };
         let counts_calls = has_call_table(indexing.manifest)
             || members.iter().any(|it| limits.tables.admit(&it.meta, it.is_patch));
         let (mut blocks, mut groups) = (Vec::new(), 0);
@@ -241,7 +186,6 @@ impl Survey {
                 first_group: groups,
                 created_unix_nano: member.meta.created_unix_nano,
                 bytes_per_span: member.meta.data_bytes / member.meta.total_spans.max(1),
-                is_counted: member.counting == Counting::Here && rollup_fraction > 0.0,
                 has_weights: member.meta.downsampled.is_some(),
                 times: Ranges::default(),
                 longest_trace_nanos: 0,
@@ -255,12 +199,10 @@ impl Survey {
             values: Some(Entries::new(VALUE_HASH_BITS)),
             names: NamesBuilder::default(),
             columns: ColumnsBuilder::default(),
-            rollup: RollupBuilder::default(),
             tables,
             spans: None,
             calls: Vec::new(),
             call_bytes_left: if counts_calls { limits.job_bytes() as usize / 8 } else { 0 },
-            rollup_fraction,
         }
     }
 
@@ -280,9 +222,6 @@ impl Survey {
             self.columns.add(serial, frame.source());
         }
         self.names.add(frame, attributes)?;
-        if self.blocks[block].is_counted {
-            self.rollup.add(frame, visible)?;
-        }
         self.tables.add_frame(serial, frame, visible, None)?;
         if self.call_bytes_left > 0 && !self.blocks[block].has_weights {
             let calls = GroupCalls::count(serial, group, frame, visible)?;
@@ -333,7 +272,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Appends `names`, `rollup`, `corrections`, `tables`, `traces` and `values`. Returns a segment that has
+    /// Appends `names`, `tables`, `traces` and `values`. Returns a segment that has
     /// only these sections, and the content of `blocks`. Errors: those of the store.
     pub(super) async fn write(
         self: Box<Self>,
@@ -348,14 +287,11 @@ impl Survey {
             mut values,
             names,
             columns,
-            rollup,
             tables,
             spans,
             calls,
-            rollup_fraction,
             ..
         } = *self;
-        let has_rollup = blocks.iter().any(|block| block.is_counted);
         let (mut segment, traces, values, mut out) = computed(move || {
             traces
                 .iter_mut()
@@ -364,14 +300,7 @@ impl Survey {
                 .for_each(Entries::sort);
             let names = names.finish(&mut out)?;
             let tables = Some(Tables { spans, ..tables.finish(&mut out)? });
-            let counts = rollup.finish(rollup_fraction, &mut out)?;
-            let (rollup, corrections) = (counts.rollup.filter(|_| has_rollup), counts.corrections);
-            Ok((
-                IndexSegment { names, rollup, corrections, tables, ..IndexSegment::default() },
-                traces,
-                values,
-                out,
-            ))
+            Ok((IndexSegment { names, tables, ..IndexSegment::default() }, traces, values, out))
         })
         .await?;
         for ((entries, times), is_future) in traces.into_iter().zip([false, true]) {
@@ -394,14 +323,12 @@ impl Survey {
                 times: facts.times,
                 longest_trace_nanos: facts.longest_trace_nanos,
                 is_patch: member.is_patch,
-                in_rollup: segment.rollup.is_some() && facts.is_counted,
-                counted_in: match member.counting {
-                    Counting::Before(serial) => Some(serial),
-                    _ => None,
-                },
-                sampled_from: match member.counting {
-                    Counting::Tables(origin) => origin.or(Some(member.serial)),
-                    _ => None,
+                in_rollup: false,
+                counted_in: None,
+                sampled_from: match member.origin {
+                    Origin::Itself => facts.has_weights.then_some(member.serial),
+                    Origin::Block(serial) => Some(serial),
+                    Origin::Unknown => None,
                 },
             })
         };

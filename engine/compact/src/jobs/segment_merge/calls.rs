@@ -49,13 +49,15 @@ pub(super) async fn write(
         segments: segments.clone(),
         reads: reads.clone(),
         new_blocks: Vec::new(),
-        deletions: inputs.first().map(|input| input.swept_of.clone()).unwrap_or_default(),
+        deletions: inputs.first().map(|input| input.clean_of.clone()).unwrap_or_default(),
     };
     let mut writer = CallsWriter::with_totals(search, blocks.clone(), limits.call_chunk_bytes);
 
     let mut counted: BTreeMap<u64, Vec<Range<u64>>> = BTreeMap::new();
     for input in &inputs {
-        let Some(table) = input.call_table() else { continue };
+        // Each version of the tables has its own definition of a call.
+        let is_current = input.tables.as_ref().is_some_and(|it| it.version == Tables::VERSION);
+        let Some(table) = input.call_table().filter(|_| is_current) else { continue };
         let directory = segments.section::<CallDirectory>(tenant, input, table.directory).await?;
         for (_, section) in &directory.0 {
             let bytes = segments.bytes(tenant, input, *section).await?;
@@ -109,7 +111,7 @@ async fn count_blocks(
             Ok(Some(next)) => next,
             ended => return Ok(ended.map(drop)),
         };
-        let VisibleBlock { block, hidden, .. } = &blocks[block].0;
+        let VisibleBlock { block, hidden } = &blocks[block].0;
         let (serial, hidden) = (block.serial, rows_in_group(&source, group, hidden));
         let counted = computed(move || {
             GroupCalls::count(serial, group, &frame, &!&bits_of(&hidden, frame.len()))

@@ -5,17 +5,11 @@
 //! | `traces`, `values` | every segment merge leaves out the postings of dropped blocks |
 //! | `names` | the slots that may have had the traces, or traces that retention has dropped, are collected again from their blocks |
 //! | `blocks` | a column that a dropped block may have had stays only if another block has it |
-//! | `rollup` | the corrections of all segments are subtracted, and exemplars of deleted traces go. Names of spans that were downsampled away are masked |
 //! | span table | every segment merge leaves out the batches with a dropped block |
 //! | tables of discarded spans | they never had the deleted rows. The values that a mask would change are dropped |
 //! | call table | every segment merge leaves out the row groups and link targets of dropped blocks |
-//! | `corrections` | they become void when the corrected segment is cleaned, and the next segment merge drops them |
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    ops::Range,
-    sync::Arc,
-};
+use std::{ops::Range, sync::Arc};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use skein_base::{error::Result, tenant::TenantId};
@@ -30,10 +24,9 @@ use skein_summary::{
     calls::{CallDirectory, decode_chunk},
     columns::ColumnsBuilder,
     names::NamesBuilder,
-    rollup::{KeyText, RollupCleaning, visit_key_texts},
 };
 
-use super::{SegmentMerge, union};
+use super::union;
 use crate::jobs::{
     computed,
     deletions::{Deletions, OpenDeletion},
@@ -41,9 +34,6 @@ use crate::jobs::{
     outcome::Cleaned,
     reading::{BlockReads, GroupRows},
 };
-
-/// The most bytes of names that a segment merge masks in a rollup. Beyond this, it drops the rollup.
-const MASKED_BYTES_MAX: usize = 32 << 20;
 
 /// With two, the next row group is read while the present one is worked on.
 const READS_AT_ONCE: usize = 2;
@@ -65,8 +55,8 @@ pub(super) struct Cleaning<'a> {
 }
 
 impl<'a> Cleaning<'a> {
-    /// Takes the deletions of which all segments are purged. For the others, further corrections and
-    /// times may still come.
+    /// Takes the deletions of which all segments are purged. For the others, further times
+    /// may still come.
     pub(super) fn new(manifest: &'a Manifest, deletions: &'a Deletions) -> Self {
         let is_ready = |it: &&OpenDeletion| {
             manifest.segments.iter().all(|segment| segment.purged_of.contains(&it.id))
@@ -133,16 +123,15 @@ impl<'a> Cleaning<'a> {
     fn may_tell_of(&self, deletion: &OpenDeletion, met: &Ranges, segment: &IndexSegment) -> bool {
         // A repair or an earlier version takes sections out of the manifest, but leaves their bytes.
         // A call table among them can name the services of traces of any time.
-        let may_have_unlisted_sections = segment
-            .tables
-            .as_ref()
-            .is_none_or(|it| !it.is_readable() || it.spans.is_none() && it.discarded.is_some());
+        let may_have_unlisted_sections = segment.tables.as_ref().is_none_or(|it| {
+            !it.is_readable() || it.spans.is_none() && segment.has_discarded_tables()
+        });
         // An earlier version drops the keys of the span table and of the discarded spans together.
         let may_have_discarded = segment.tables.as_ref().is_some_and(|it| {
-            it.discarded.is_some() || it.spans.is_none() && segment.stage_nanos > 0
+            segment.has_discarded_tables() || it.spans.is_none() && segment.stage_nanos > 0
         });
         let has_attributes = segment.totals.blocks > 0 || segment.is_spent();
-        // Otherwise only counts are left, with span names and exemplars.
+        // Otherwise only counts are left, with span names.
         let may_match =
             has_attributes || deletion.has_pattern || segment.times.meets(&deletion.times);
         !segment.clean_of.contains(&deletion.id)
@@ -177,21 +166,14 @@ impl<'a> Cleaning<'a> {
             || has_lost_patches
     }
 
-    /// Returns the result for each deletion. The merged segment has corrections for `corrected`.
-    pub(super) fn results(&self, corrected: &Ranges) -> Vec<Cleaned> {
+    /// Returns the result for each deletion.
+    pub(super) fn results(&self) -> Vec<Cleaned> {
         let result = |(deletion, met): &(&OpenDeletion, Ranges)| {
-            let unclean =
-                self.manifest.segments.iter().filter(|it| !it.clean_of.contains(&deletion.id));
-            let (concerned, others): (Vec<_>, Vec<_>) =
-                unclean.partition(|segment| self.may_tell_of(deletion, met, segment));
-            let awaits = |segment: &&Arc<IndexSegment>| {
-                !segment.swept_of.contains(&deletion.id) && segment.serials.meets(corrected)
-            };
-            Cleaned {
-                deletion: deletion.id,
-                unconcerned: others.iter().map(|segment| segment.id).collect(),
-                is_clean: !concerned.iter().any(awaits),
-            }
+            let unconcerned = self.manifest.segments.iter().filter(|segment| {
+                !segment.clean_of.contains(&deletion.id)
+                    && !self.may_tell_of(deletion, met, segment)
+            });
+            Cleaned { deletion: deletion.id, unconcerned: unconcerned.map(|it| it.id).collect() }
         };
         self.deletions.iter().map(result).collect()
     }
@@ -208,91 +190,6 @@ impl<'a> Cleaning<'a> {
             && serials.meets(&segment.dropped)
             && (self.has_lost_spans(segment)
                 || self.deletions.iter().any(|(_, met)| met.overlaps(seconds)))
-    }
-
-    /// Returns the changes to the rollups of the inputs, and true if these must be dropped instead.
-    /// Errors: those of the store, `Data`.
-    pub(super) async fn of_rollups(
-        &self,
-        segment_merge: &SegmentMerge<'_>,
-    ) -> Result<(RollupCleaning, bool)> {
-        let mut changes = RollupCleaning::default();
-        if self.is_empty() {
-            return Ok((changes, false));
-        }
-        let inputs: Vec<Arc<IndexSegment>> =
-            segment_merge.inputs.iter().map(|(it, _)| it.clone()).collect();
-        let serials = union(&inputs, |input| &input.serials);
-        let corrects = |segment: &&Arc<IndexSegment>| {
-            segment.corrections.is_some()
-                && segment.hides.meets(&serials)
-                && !inputs.iter().any(|input| input.id == segment.id)
-        };
-        changes.correcting = self.manifest.segments.iter().filter(corrects).cloned().collect();
-        let deleting = self.deletions.iter().filter(|(deletion, _)| deletion.mask.is_none());
-        changes.gone = deleting.flat_map(|(deletion, _)| deletion.traces.clone()).collect();
-        let is_masked = self.mask_keys(segment_merge, &inputs, &mut changes).await?;
-        if !is_masked {
-            tracing::warn!(tenant = %segment_merge.tenant, "dropped a rollup of downsampled spans because it contains names that cannot be masked; its metrics become estimates");
-        }
-        Ok((changes, !is_masked))
-    }
-
-    /// Masks the names that only spans which were downsampled away have. A name that a stored span has
-    /// must stay, or a later correction for that span would find no row. Returns false if the two
-    /// cannot be told apart.
-    async fn mask_keys(
-        &self,
-        segment_merge: &SegmentMerge<'_>,
-        inputs: &[Arc<IndexSegment>],
-        changes: &mut RollupCleaning,
-    ) -> Result<bool> {
-        let masks: Vec<_> = self.deletions.iter().filter_map(|(it, _)| it.mask.as_ref()).collect();
-        let mut bytes = 0;
-        for input in inputs.iter().filter(|it| !it.downsampled.is_empty() && !masks.is_empty()) {
-            let mut visit = |field: KeyText, text: &str| {
-                let mut masked = text.to_owned();
-                for mask in &masks {
-                    match field {
-                        KeyText::Service => mask.attribute_text("service.name", &mut masked),
-                        KeyText::Name => mask.name(&mut masked),
-                    };
-                }
-                if masked != text && bytes <= MASKED_BYTES_MAX {
-                    let size = text.len() + masked.len() + 128;
-                    let before = changes.replaced.insert((field, text.to_owned()), masked);
-                    bytes += if before.is_none() { size } else { 0 };
-                }
-            };
-            visit_key_texts(&segment_merge.segments, segment_merge.tenant, input, &mut visit)
-                .await?;
-        }
-        if changes.replaced.is_empty() || bytes > MASKED_BYTES_MAX {
-            return Ok(bytes <= MASKED_BYTES_MAX);
-        }
-        let hashes = changes.replaced.keys().filter_map(|(field, text)| field.hash(text));
-        let hashes = Vec::from_iter(hashes.collect::<BTreeSet<u64>>());
-        let (times, mut stored) = (union(inputs, |input| &input.times), HashSet::new());
-        for segment in self.manifest.segments.iter().filter(|segment| segment.totals.spans > 0) {
-            let is_input = inputs.iter().any(|input| input.id == segment.id);
-            if !(is_input || segment.has_weights && segment.times.meets(&times)) {
-                continue;
-            }
-            let Some(values) = &segment.values else { return Ok(false) };
-            let blocks = segment_merge.segments.blocks(segment_merge.tenant, segment).await?;
-            for posting in
-                segment_merge.segments.find(segment_merge.tenant, segment, values, &hashes).await?
-            {
-                let block = blocks.by_group(posting.group);
-                if block.is_some_and(|(block, _)| !segment.dropped.contains(block.serial)) {
-                    stored.insert(posting.hash);
-                }
-            }
-        }
-        changes
-            .replaced
-            .retain(|(field, text), _| field.hash(text).is_some_and(|it| !stored.contains(&it)));
-        Ok(true)
     }
 }
 

@@ -1,23 +1,20 @@
 //! A segment merge: makes one segment of several. It writes no block, so it may run beside an indexing job. It reads
-//! only sections, unless it cleans them of a deletion or brings rollup tables and substrings up to date.
+//! only sections, unless it cleans them of a deletion, brings rollup tables up to date, or
+//! [migrates](super::migration) its input.
 //!
 //! | module | job |
 //! |---|---|
 //! | `postings` | merges `traces` and `values` as sorted streams |
 //! | `comparison` | finds the traces that the inputs may share with segments beyond the lookback window |
 //! | `cleaning` | removes all that the sections say about purged rows |
-//! | `exemplars` | finds the exemplars whose traces were downsampled away |
 //! | `tables` | merges the rollup tables, and counts the rows that they lack |
 //! | `calls`, `spans` | do the same for the call table and the span table |
-//! | `substrings` | adds the substrings and links of row groups that earlier versions have indexed |
 
 mod calls;
 mod cleaning;
 mod comparison;
-mod exemplars;
 mod postings;
 mod spans;
-mod substrings;
 mod tables;
 
 use std::{
@@ -31,7 +28,7 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{
-    manifest::{IndexSegment, Manifest, TracePart},
+    manifest::{DiscardedBy, IndexSegment, Manifest, TracePart},
     ranges::Ranges,
     segment::{
         Blocks, DeletionVectors, IndexSegments, IndexedBlock, IndexedColumn, Posting, Postings,
@@ -39,32 +36,31 @@ use skein_catalog::{
     },
 };
 use skein_spans::BlockId;
-use skein_summary::{
-    columns::merge_columns, names::MergedNames, rollup::merge_rollups, tables::TableReader,
-};
+use skein_summary::{columns::merge_columns, names::MergedNames, tables::TableReader};
 
 use self::{cleaning::Cleaning, postings::MergedPostings};
 use super::{
-    HIDES_MAX, Job, JobRunner, Outcome, SEGMENT_TIMES_MAX,
+    FINAL_SPANS_MIN, HIDES_MAX, Job, JobRunner, Outcome, SEGMENT_TIMES_MAX,
     deletions::Deletions,
     discarded::DiscardedWriter,
-    earliest_kept_end,
+    earliest_kept_end, has_day_ended,
+    migration::{rollups, substrings},
     outcome::{Change, Input, MergedSegments},
     reading::BlockReads,
     suspects,
 };
 
 /// The facts that all steps of a segment merge need.
-struct SegmentMerge<'a> {
-    tenant: &'a TenantId,
+pub(super) struct SegmentMerge<'a> {
+    pub(super) tenant: &'a TenantId,
     manifest: &'a Manifest,
-    segments: Arc<IndexSegments>,
+    pub(super) segments: Arc<IndexSegments>,
     /// The inputs in the order of the manifest, each with its blocks.
-    inputs: Vec<(Arc<IndexSegment>, Arc<Blocks>)>,
+    pub(super) inputs: Vec<(Arc<IndexSegment>, Arc<Blocks>)>,
 }
 
 /// Merges the segments `ids`. Errors: those of the store; `NotFound` if the manifest lacks one of them;
-/// `Invalid` if their blocks have different stages; `Data` for a corrupt segment.
+/// `Invalid` if their blocks have different stages, or if one of several waits for a migration; `Data` for a corrupt segment.
 pub(super) async fn run(
     runner: &JobRunner,
     job: &Job,
@@ -82,6 +78,12 @@ pub(super) async fn run(
         )));
     }
     let stage_nanos = common_stage(&inputs)?;
+    let is_migration = inputs.iter().any(|input| manifest.is_migrating(input));
+    if is_migration && (inputs.len() > 1 || !deletions.is_empty()) {
+        return Err(Error::invalid(
+            "an index segment of an earlier version must be migrated before it is merged or cleaned",
+        ));
+    }
     let mut cleaning = Cleaning::new(manifest, deletions);
     if let [input] = &inputs[..] {
         cleaning.examine_links(&segments, tenant, input).await?;
@@ -91,10 +93,7 @@ pub(super) async fn run(
         && !deletions.is_empty()
         && !cleaning.concerns(input)
     {
-        let output = MergedSegments {
-            cleaned: cleaning.results(&Ranges::default()),
-            ..MergedSegments::default()
-        };
+        let output = MergedSegments { cleaned: cleaning.results(), ..MergedSegments::default() };
         let change = Change::MergedSegments(output.into());
         return Outcome { id: job.id, epoch: manifest.epoch, change }.write(out).await;
     }
@@ -103,20 +102,6 @@ pub(super) async fn run(
     for input in &inputs {
         segment_merge.inputs.push((input.clone(), segments.blocks(tenant, input).await?));
     }
-    let (mut changes, drops_rollups) = cleaning.of_rollups(&segment_merge).await?;
-    changes.uncounted = uncounted(manifest);
-    changes.gone.extend(exemplars::gone(&segment_merge, runner.limits.job_bytes()).await?);
-    let as_counted = |input: &Arc<IndexSegment>| {
-        Arc::new(IndexSegment {
-            is_cut: input.is_cut || drops_rollups,
-            ..IndexSegment::clone(input)
-        })
-    };
-    let counting: Vec<Arc<IndexSegment>> = inputs.iter().map(as_counted).collect();
-    let folded = if drops_rollups { Ranges::default() } else { segment_merge.folded() };
-    let (counts, corrected) =
-        merge_rollups(&segments, tenant, &counting, &folded, &changes, &mut out).await?;
-    let in_rollup = if counts.rollup.is_some() { folded } else { Ranges::default() };
     let reads = runner.block_reads();
     let names = segment_merge.write_names(&cleaning, &reads, &mut out).await?;
     let now_unix_nano = runner.clock.now_unix_nano();
@@ -126,25 +111,35 @@ pub(super) async fn run(
     Box::pin(calls::write(&segment_merge, runner.limits.tables, &reads, &mut tables, &mut out))
         .await?;
     Box::pin(spans::write(&segment_merge, runner.limits, &reads, &mut tables, &mut out)).await?;
-    let readers = (0..inputs.len()).map(|input| segment_merge.table_reader(input)).collect();
-    let writer = DiscardedWriter {
+    let readers: Vec<TableReader<'_>> =
+        (0..inputs.len()).map(|input| segment_merge.table_reader(input)).collect();
+    let mut writer = DiscardedWriter {
         limits: runner.limits,
         deletions,
         times: union(&inputs, |it| &it.times),
         out: &mut out,
     };
-    tables.discarded = Box::pin(writer.merge(readers)).await?;
+    tables.discarded = Box::pin(writer.merge(DiscardedBy::Attributes, &readers)).await?;
+    tables.discarded_names = Box::pin(writer.merge(DiscardedBy::Names, &readers)).await?;
+    let mut converted = None;
+    if inputs[0].has_old_counts() {
+        let conversion = rollups::convert(readers[0], manifest, runner.limits, &reads, &mut out);
+        tables.discarded_names = Some(converted.insert(Box::pin(conversion).await?).tables.clone());
+    }
+    let corrections = rollups::keep_corrections(readers[0], manifest, &mut out).await?;
+    let corrected = corrections.map(|_| inputs[0].hides.clone()).unwrap_or_default();
+    tables.is_final = segment_merge.is_final(now_unix_nano);
 
     let (serials, dropped) = (union(&inputs, |it| &it.serials), union(&inputs, |it| &it.dropped));
     tables.after_late_spans = tables.directory.is_some()
         && manifest.segments.iter().any(|it| !ids.contains(&it.id) && it.hides.meets(&serials));
     let mut hidden = segment_merge.hidden_rows().await?;
-    let mut blocks = segment_merge.blocks(&in_rollup, &hidden, &serials.without(&dropped));
+    let mut blocks = segment_merge.blocks(&hidden, &serials.without(&dropped));
     if !cleaning.is_empty() {
         cleaning::confirm_columns(&reads, &mut blocks, &dropped).await?;
     }
     // The rows of a dropped block of another segment stay too. They tell a later segment merge that this
-    // block is wholly hidden, and queries that the segment has corrections for it.
+    // block is wholly hidden.
     hidden.0.retain(|&serial, _| {
         if serials.contains(serial) {
             blocks.by_serial(serial).is_some()
@@ -182,24 +177,27 @@ pub(super) async fn run(
         traces,
         values,
         names,
-        rollup: counts.rollup,
-        corrections: counts.corrections,
+        corrections,
+        void_corrections: inputs[0].void_corrections.common(&corrected),
         tables: Some(tables),
         suspects: suspects::write(&found, &mut out),
         stage_nanos,
         has_weights: metas().any(|meta| meta.downsampled.is_some()),
         has_kept_all: weighted().next().is_some() && weighted().all(|it| it.has_kept_all),
         kept_until_unix_nano: earliest_kept_end(metas()),
-        uncounted: union(&counting, |it| if it.is_cut { &it.serials } else { &it.uncounted }),
+        uncounted: union(&inputs, |it| if it.is_cut { &it.serials } else { &it.uncounted }),
         ..IndexSegment::default()
     };
     let change = Change::MergedSegments(Box::new(MergedSegments {
         inputs: inputs.iter().map(|input| Input::of(input)).collect(),
-        segment: Some(segment),
-        correcting: changes.correcting.iter().map(|segment| segment.id).collect(),
-        cleaned: cleaning.results(&corrected),
+        segment: Some(segment.clone()),
+        cleaned: cleaning.results(),
     }));
-    Outcome { id: job.id, epoch: manifest.epoch, change }.write(out).await
+    Outcome { id: job.id, epoch: manifest.epoch, change }.write(out).await?;
+    if let Some(converted) = converted {
+        converted.verify(TableReader { segments: &segments, tenant, segment: &segment }).await?;
+    }
+    Ok(())
 }
 
 /// Returns the stage of the blocks of `inputs`. Errors: `Invalid` if they have several.
@@ -215,14 +213,6 @@ fn common_stage(inputs: &[Arc<IndexSegment>]) -> Result<u64> {
     stages.all(|stage| stage == first).then_some(first).ok_or_else(mixed)
 }
 
-/// Returns the serials that no rollup counts, nor ever will.
-fn uncounted(manifest: &Manifest) -> Ranges {
-    let counting =
-        manifest.segments.iter().filter(|segment| segment.rollup.is_some() && !segment.is_cut);
-    let counted = counting.flat_map(|it| it.serials.without(&it.uncounted).ranges().to_vec());
-    std::iter::once(0..manifest.next_serial).collect::<Ranges>().without(&counted.collect())
-}
-
 fn union(segments: &[Arc<IndexSegment>], ranges: fn(&IndexSegment) -> &Ranges) -> Ranges {
     segments.iter().flat_map(|segment| ranges(segment).ranges().to_vec()).collect()
 }
@@ -236,11 +226,11 @@ impl SegmentMerge<'_> {
         }
     }
 
-    /// Returns the serials of the blocks that the rollups of the inputs count, dropped or not.
-    fn folded(&self) -> Ranges {
-        let whole = self.inputs.iter().filter(|(segment, _)| !segment.is_cut);
-        let blocks = whole.flat_map(|(_, blocks)| &blocks.blocks);
-        Ranges::of(blocks.filter(|block| block.in_rollup).map(|block| block.serial))
+    /// Returns true if the merged segment is [final](skein_catalog::manifest::Tables::is_final).
+    fn is_final(&self, now_unix_nano: u64) -> bool {
+        let spans: u64 = self.inputs.iter().map(|(segment, _)| segment.totals.spans).sum();
+        spans >= FINAL_SPANS_MIN
+            && self.inputs.iter().all(|(segment, _)| has_day_ended(segment, now_unix_nano))
     }
 
     /// Appends the section `names`. There is none if a block that must be read is corrupt.
@@ -277,10 +267,10 @@ impl SegmentMerge<'_> {
         Ok(DeletionVectors(all))
     }
 
-    /// Returns the section `blocks` of the merged segment. A dropped block keeps its entry as long as
-    /// the rollup counts some of its rows, because queries must subtract its corrections. So does the
-    /// origin of downsampled blocks, which must be recognised if it reappears. `stored` has the serials that are not dropped.
-    fn blocks(&self, in_rollup: &Ranges, hidden: &DeletionVectors, stored: &Ranges) -> Blocks {
+    /// Returns the section `blocks` of the merged segment. A dropped block keeps its entry if it is the origin
+    /// of downsampled blocks, since it must be recognised if it reappears. `stored` has the serials that are
+    /// not dropped.
+    fn blocks(&self, hidden: &DeletionVectors, stored: &Ranges) -> Blocks {
         let mut kept: Vec<&IndexedBlock> = Vec::new();
         for (segment, blocks) in &self.inputs {
             for block in &blocks.blocks {
@@ -289,8 +279,7 @@ impl SegmentMerge<'_> {
                 let is_origin = block.origin() == Some(block.serial)
                     && segment.downsampled.contains(block.serial)
                     && segment.accounts_for(block.serial);
-                let is_counted = (in_rollup.contains(block.serial) || is_origin)
-                    && hidden_spans < block.meta.total_spans;
+                let is_counted = is_origin && hidden_spans < block.meta.total_spans;
                 if is_counted || !segment.dropped.contains(block.serial) {
                     kept.push(block);
                 }
@@ -299,8 +288,7 @@ impl SegmentMerge<'_> {
         kept.sort_by_key(|block| block.serial);
         let (mut blocks, mut first_group) = (Vec::with_capacity(kept.len()), 0);
         for block in kept {
-            let in_rollup = in_rollup.contains(block.serial);
-            blocks.push(Arc::new(IndexedBlock { first_group, in_rollup, ..block.clone() }));
+            blocks.push(Arc::new(IndexedBlock { first_group, ..block.clone() }));
             first_group += block.meta.row_groups;
         }
         let columns: Vec<&[IndexedColumn]> =

@@ -73,6 +73,9 @@ pub(super) async fn write(
         return Ok(Tables::empty(custom));
     }
     let mut builder = TablesBuilder::new(limits.tables, custom, spans, limits.job_bytes() / 3);
+    if merge.is_final(now_unix_nano) {
+        builder.mark_final();
+    }
     members
         .into_iter()
         .for_each(|(serial, meta, member)| builder.add_member(serial, &meta, member));
@@ -120,10 +123,12 @@ impl Plan {
         now_unix_nano: u64,
     ) -> Result<()> {
         let (segment, list) = &merge.inputs[input];
+        let is_final = merge.is_final(now_unix_nano);
         let is_admitted = |block: &IndexedBlock| {
             let is_lasting = is_lasting(block, &limits, now_unix_nano);
             limits.tables.admit(&block.meta, block.is_patch && !is_lasting)
                 || is_lasting && is_one_of_many(merge, &block.meta, &limits)
+                || is_final && block.meta.downsampled.is_none() && block.meta.total_spans > 0
         };
         if segment.totals.blocks == 0 || !list.blocks.iter().any(|block| is_admitted(block)) {
             return Ok(());

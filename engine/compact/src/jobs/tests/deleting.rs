@@ -142,9 +142,11 @@ impl Jobs {
         }
     }
 
-    /// Leaves `FIRST` in hidden rows, in a dropped block, in corrections and in a patch.
+    /// Leaves `FIRST` in hidden rows, in a dropped block, and in a patch.
     async fn with_leak(in_key: bool) -> Self {
         let mut world = Self::new().await;
+        // Rollup tables have exemplars.
+        world.limits.tables = TableLimits::ALWAYS;
         world.add_leak(FIRST, 1, 1..20, in_key).await;
         world.add_leak(FIRST, 2, 20..40, in_key).await;
         world.add_leak(FIRST, 3, 40..40, in_key).await;
@@ -205,7 +207,7 @@ async fn a_deleted_trace_is_in_no_block_and_no_section() {
         world.assert_gone(&deletion).await;
         assert_eq!(world.visible_spans().await, Vec::from_iter(world.sent.clone()));
         world.assert_exact().await;
-        assert!(world.rows().await.iter().all(|row| row.in_rollup));
+        assert!(world.rows().await.iter().all(|row| row.is_accounted));
         assert!(
             world.manifest.segments.iter().all(|it| it.totals.spans == 0 || it.names.is_some())
         );
@@ -262,10 +264,11 @@ async fn a_job_that_began_earlier_brings_no_trace_back() {
     while let Some(work @ Work::Purge { .. }) = next_cleaning(&world.manifest, &world.deletions) {
         world.apply(&world.run(work).await).await;
     }
-    // This segment merge would subtract the corrections that the cleaning subtracts too.
-    let correcting = world.run(world.merging(1..world.manifest.segments.len())).await;
+    let merging = world.run(world.merging(1..world.manifest.segments.len())).await;
     world.apply(&world.run(next_cleaning(&world.manifest, &world.deletions).unwrap()).await).await;
-    assert!(correcting.apply(&world.manifest, START).is_none());
+    if let Some(applied) = merging.apply(&world.manifest, START) {
+        world.set_manifest(applied.manifest).await;
+    }
     world.clean().await;
     world.assert_gone(&deletion).await;
     world.assert_exact().await;
@@ -292,9 +295,8 @@ async fn downsampled_traces_are_deleted_and_masked_with_their_sample_rates_and_c
     assert_eq!(world.rows().await, before);
     world.assert_exact().await;
     assert_eq!(world.objects_with(&gone[0].to_be_bytes()).await, [], "its exemplar");
-    assert_eq!(world.objects_with(secret(gone[1]).as_bytes()).await, [], "its key in the rollup");
+    assert_eq!(world.objects_with(secret(gone[1]).as_bytes()).await, [], "its name in a table");
 
-    // The rollup must still have the row that this patch corrects.
     world.add_leak(unlisted, 2, 0..0, false).await;
     world.merge_stages().await;
     world.assert_exact().await;
@@ -336,7 +338,8 @@ async fn a_value_goes_although_an_older_trace_with_it_was_downsampled_away() {
             world.clean().await;
             let left = world.objects_with(secret(FIRST).as_bytes()).await;
             assert_eq!(left, [], "{action:?}, patched: {is_patched}");
-            world.sent.insert(old);
+            // After the last rule, no table counts the discarded spans.
+            world.sent.retain(|span| span.0 >= 20 && is_patched);
             world.sent.extend((action != Action::Delete).then_some((8, 1, now)));
             world.assert_exact().await;
         }
@@ -344,35 +347,14 @@ async fn a_value_goes_although_an_older_trace_with_it_was_downsampled_away() {
 }
 
 #[tokio::test]
-async fn a_tenant_that_downsamples_has_a_rollup_of_few_spans_also_after_a_purge() {
-    for needs_rollup in [false, true] {
-        let mut world = Jobs::new().await;
-        (world.needs_rollup, world.limits.rollup_fraction) = (needs_rollup, 0.05);
-        world.add_leak(FIRST, 1, 1..20, false).await;
-        let deletion = world.request(Action::Delete, &[FIRST]).await;
-        world.clean().await;
-        world.assert_gone(&deletion).await;
-        world.downsample(DAY, &rules(0.5)).await;
-        assert!(world.rows().await.iter().all(|row| row.in_rollup == needs_rollup));
-        if needs_rollup {
-            world.assert_exact().await;
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_rollup_whose_names_cannot_be_masked_is_dropped() {
+async fn few_spans_are_counted_exactly_after_a_purge_and_a_downsampling() {
     let mut world = Jobs::new().await;
-    let block = world.leaking_block(&spans(FIRST..FIRST + 20, 1, START + SECOND), false).await;
-    world.run_indexing(&[block.id]).await;
-    world.downsample(DAY, &rules(0.5)).await;
-    let mut manifest = world.manifest.clone();
-    Arc::make_mut(&mut manifest.segments[1]).values = None;
-    world.set_manifest(manifest).await;
-    world.request(mask(), &[7]).await;
+    world.add_leak(FIRST, 1, 1..20, false).await;
+    let deletion = world.request(Action::Delete, &[FIRST]).await;
     world.clean().await;
-    assert_eq!(world.manifest.segments[0].rollup, None);
-    assert!(world.rows().await.iter().all(|row| !row.in_rollup));
+    world.assert_gone(&deletion).await;
+    world.downsample(DAY, &rules(0.5)).await;
+    world.assert_exact().await;
 }
 
 #[tokio::test]

@@ -2,10 +2,7 @@
 
 use skein_catalog::{kept, meta::DOWNSAMPLED_FORMAT};
 use skein_spans::sample_rate::SampleRate;
-use skein_summary::{
-    names::{Listing, Question},
-    rollup::visit_exemplars,
-};
+use skein_summary::names::{Listing, Question};
 use skein_traceql::{AttributeScope, FieldRef};
 
 use super::{inspection::per_minute, *};
@@ -136,7 +133,8 @@ async fn downsampling_in_two_stages_equals_downsampling_once_and_counts_stay_exa
         for visible in world.visible().await {
             let meta = &visible.block.meta;
             assert_eq!(serde_json::to_value(meta).unwrap()["format"], DOWNSAMPLED_FORMAT);
-            assert!(meta.created_unix_nano <= START + 3 * SECOND && visible.in_rollup);
+            assert!(meta.created_unix_nano <= START + 3 * SECOND);
+            assert!(visible.block.origin().is_some());
         }
     }
 }
@@ -150,7 +148,7 @@ async fn a_later_stage_raises_no_sample_rate() {
 }
 
 #[tokio::test]
-async fn without_its_rollup_a_downsampled_block_is_read_with_weights() {
+async fn without_its_origin_a_downsampled_block_is_read_with_weights() {
     let mut world = Jobs::with_traces().await;
     world.merge_stages().await;
     world.downsample(DAY, &rules(0.5)).await;
@@ -161,7 +159,7 @@ async fn without_its_rollup_a_downsampled_block_is_read_with_weights() {
     world.set_manifest(manifest).await;
     assert_eq!(world.counts().await.values().sum::<f64>(), estimate);
 
-    // The merged segment has a rollup again, but not of the downsampled spans.
+    // The merged segment is not cut, but does not account for the downsampled blocks.
     world.add(&spans(900..901, 1, START + SECOND)).await;
     world.merge_stages().await;
     assert_eq!(world.counts().await.values().sum::<f64>(), estimate + 1.0);
@@ -186,26 +184,8 @@ async fn names_of_downsampled_blocks_are_not_listed_and_a_spent_segment_sheds_th
     assert!(world.manifest.segments[0].is_spent());
     world.merge_segments(0..1).await;
     let spent = &world.manifest.segments[0];
-    assert!(!spent.is_spent() && spent.rollup.is_some());
+    assert!(!spent.is_spent() && spent.counts_downsampled());
     assert!(world.segments().blocks(&tenant(), spent).await.unwrap().columns.is_empty());
-}
-
-#[tokio::test]
-async fn a_spent_segment_keeps_only_the_exemplars_of_stored_traces() {
-    let mut world = Jobs::new().await;
-    // Each trace is the only one of its ten minutes, so each is an exemplar.
-    let sent = (1..40).map(|trace| (u128::from(trace), 1, START - trace * 600 * SECOND));
-    world.add(&sent.collect::<Vec<_>>()).await;
-    world.downsample(DAY, &rules(0.5)).await;
-    world.merge_segments(0..1).await;
-    let mut exemplars = BTreeSet::new();
-    let mut visit = |trace| assert!(exemplars.insert(trace));
-    visit_exemplars(&world.segments(), &tenant(), &world.manifest.segments[0], &mut visit)
-        .await
-        .unwrap();
-    assert_eq!(exemplars, world.visible_spans().await.iter().map(|span| span.0).collect());
-    assert!((5..35).contains(&exemplars.len()));
-    world.assert_exact().await;
 }
 
 #[tokio::test]
@@ -214,7 +194,7 @@ async fn a_late_span_of_a_downsampled_trace_gets_a_patch_of_its_own_and_counts_o
     world.downsample(DAY, &rules(0.2)).await;
     let mut expected = world.expected(0.2);
     let trace = expected.iter().find(|(_, own)| *own < SampleRate::ALL).unwrap().0.0;
-    (world.merges_small, world.limits.rollup_fraction) = (true, 0.0);
+    world.merges_small = true;
     world.pass_hours(100);
     let late = [(trace, 7, START + SECOND), (trace, 1, START + SECOND), (900, 1, world.now())];
     let blocks = [world.block(&late).await.id, world.block(&spans(901..903, 1, START)).await.id];
@@ -265,7 +245,6 @@ async fn single_kept_traces_stay_until_they_run_out() {
         world.visible_spans().await.iter().map(|span| span.0).collect()
     };
     assert_eq!(traces(&world).await, [7, 250].into());
-    world.assert_exact().await;
     assert!(world.manifest.segments.iter().all(|segment| segment.has_gaps));
     let downsampled = world.manifest.segments[1].clone();
     assert_eq!(downsampled.kept_until_unix_nano, Some(now + DAY));
@@ -383,7 +362,7 @@ async fn a_crash_at_any_write_and_a_lost_manifest_leave_all_spans_or_the_downsam
                     world.sample_rates().await,
                     kept.map_or(Vec::new(), |it| world.expected(it))
                 );
-                assert!(world.rows().await.iter().all(|row| !row.in_rollup));
+                assert!(world.rows().await.iter().all(|row| !row.is_accounted));
             }
             if is_last {
                 break;

@@ -4,11 +4,12 @@ use std::io::Read;
 
 use object_store::path::Path;
 use skein_catalog::{
+    manifest::DiscardedBy,
     meta::{block_path, mark_compacted},
-    segment::{Section, segment_path},
+    segment::segment_path,
 };
 use skein_spans::{sample_rate::SampleRate, schema::RareField};
-use skein_summary::rollup::{Chunk, Directory, Key};
+use skein_summary::tables::{TableDirectory, TableReader, start_seconds};
 
 use super::*;
 
@@ -19,7 +20,8 @@ const MINUTE: u64 = 60 * SECOND;
 pub(super) struct Row {
     pub(super) span: Sent,
     pub(super) sample_rate: SampleRate,
-    pub(super) in_rollup: bool,
+    /// True if the origin of its block is accounted for.
+    pub(super) is_accounted: bool,
 }
 
 /// Returns the number of spans per minute.
@@ -62,8 +64,9 @@ impl Jobs {
             }
             let sample_rates =
                 (0..).zip(sample_rates).filter(|(row, _)| !visible.hidden.contains(*row));
-            let row =
-                |(span, (_, sample_rate))| Row { span, sample_rate, in_rollup: visible.in_rollup };
+            let accounts = |origin| self.manifest.segments.iter().any(|it| it.accounts_for(origin));
+            let is_accounted = visible.block.origin().is_some_and(accounts);
+            let row = |(span, (_, sample_rate))| Row { span, sample_rate, is_accounted };
             rows.extend(self.spans_of(&visible).await.into_iter().zip(sample_rates).map(row));
         }
         assert_eq!(totals, self.manifest.totals());
@@ -75,48 +78,29 @@ impl Jobs {
         self.rows().await.into_iter().map(|row| row.span).collect()
     }
 
-    async fn chunks(&self, segment: &IndexSegment, section: Option<Section>) -> Vec<Chunk> {
-        let (segments, tenant, mut chunks) = (self.segments(), tenant(), Vec::new());
-        let Some(section) = section else { return chunks };
-        let directory: Arc<Directory> = segments.section(&tenant, segment, section).await.unwrap();
-        for place in directory.in_hours(&(0..=u32::MAX)) {
-            let bytes = segments.bytes(&tenant, segment, place.section).await.unwrap();
-            chunks.push(place.decode(&tenant, segment, &bytes).unwrap());
-        }
-        chunks
-    }
-
-    /// Counts the spans per minute as a metrics query does: from rollups and corrections, and with
-    /// their weights from the blocks that no rollup counts.
+    /// Counts the spans per minute as a metrics query does: the discarded ones from their tables, and the
+    /// stored ones from their blocks. These have their weights where the tables do not account for them.
     pub(super) async fn counts(&self) -> BTreeMap<u64, f64> {
-        let mut nets: BTreeMap<(u32, Key), i64> = BTreeMap::new();
-        let mut counted = BTreeSet::new();
-        for segment in self.manifest.segments.iter().filter(|segment| !segment.is_cut) {
-            let blocks = self.segments().blocks(&tenant(), segment).await.unwrap();
-            counted.extend(blocks.blocks.iter().filter(|it| it.in_rollup).map(|it| it.serial));
-            for chunk in self.chunks(segment, segment.rollup).await {
-                for (minute, _, key, count) in chunk.counts() {
-                    *nets.entry((minute, key.clone())).or_default() += count as i64;
-                }
-            }
-        }
-        for segment in &self.manifest.segments {
-            for chunk in self.chunks(segment, segment.corrections).await {
-                for (minute, serial, key, count) in chunk.counts() {
-                    assert!(segment.hides.contains(serial));
-                    if counted.contains(&serial) && !segment.void_corrections.contains(serial) {
-                        *nets.entry((minute, key.clone())).or_default() -= count as i64;
-                    }
-                }
-            }
-        }
+        let (segments, tenant) = (self.segments(), tenant());
+        let unaccounted = start_seconds(&self.manifest.unaccounted_seconds(DiscardedBy::Names));
+        let is_exact = |minute: u64| !unaccounted.overlaps(&(minute.max(1) * 60 - 60..minute * 60));
         let mut counts: BTreeMap<u64, f64> = BTreeMap::new();
-        for ((minute, _), net) in nets.into_iter().filter(|(_, net)| *net != 0) {
-            assert!(net > 0, "a correction has spans that its rollup lacks");
-            *counts.entry(minute.into()).or_default() += net as f64;
+        for segment in self.manifest.segments.iter().filter(|segment| !segment.is_cut_origin()) {
+            let Some(tables) = segment.discarded_tables(DiscardedBy::Names) else { continue };
+            let directory: Arc<TableDirectory> =
+                segments.section(&tenant, segment, tables.directory).await.unwrap();
+            let reader = TableReader { segments: &segments, tenant: &tenant, segment };
+            for (second, spans) in reader.spans_per_slot(&directory, 60).await.unwrap() {
+                if is_exact(second / 60 + 1) {
+                    *counts.entry(second / 60 + 1).or_default() += spans as f64;
+                }
+            }
         }
-        for row in self.rows().await.into_iter().filter(|row| !row.in_rollup) {
-            *counts.entry(row.span.2.div_ceil(MINUTE)).or_default() += row.sample_rate.weight();
+        for row in self.rows().await {
+            let minute = row.span.2.div_ceil(MINUTE);
+            let is_unweighted = row.is_accounted && is_exact(minute);
+            *counts.entry(minute).or_default() +=
+                if is_unweighted { 1.0 } else { row.sample_rate.weight() };
         }
         counts
     }

@@ -138,7 +138,6 @@ impl Catalogs {
         for blocks in ids.chunks(blocks_per_job).map(<[_]>::to_vec) {
             self.run(Work::Index {
                 blocks,
-                needs_rollup: false,
                 block_bytes_max: None,
                 window_nanos: SECOND,
                 merges_small: false,

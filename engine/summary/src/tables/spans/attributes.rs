@@ -28,10 +28,8 @@ use super::{
     selection::{joined, runs_of},
 };
 use crate::{
-    rollup::{
-        bytes::{Reader, corrupt},
-        key::read_value,
-    },
+    bytes::{Reader, corrupt},
+    stored_value::read_value,
     tables::{
         SECOND_NANOS, TableReader,
         chunk::{Label, value_of},

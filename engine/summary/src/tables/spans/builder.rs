@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     attributes::FrameAttributes,
-    rollup::bytes::corrupt,
+    bytes::corrupt,
     tables::{
         TableLimits,
         builder::GROUP_RANGES_MAX,

@@ -19,7 +19,7 @@ use super::{
     page::{ServiceHeader, StoredShape},
 };
 use crate::{
-    rollup::bytes::{Reader, corrupt},
+    bytes::{Reader, corrupt},
     tables::{SECOND_NANOS, layout::DURATION},
 };
 

@@ -4,9 +4,9 @@
 use skein_base::error::Result;
 
 use super::page::INLINE;
-use crate::rollup::{
+use crate::{
     bytes::{Reader, corrupt},
-    key::read_value,
+    stored_value::read_value,
 };
 
 const LOW_BITS: u64 = 0x0101_0101_0101_0101;
@@ -140,7 +140,7 @@ mod tests {
     use skein_testkit::random::Random;
 
     use super::*;
-    use crate::rollup::bytes::{write_signed, write_varint};
+    use crate::bytes::{write_signed, write_varint};
 
     #[test]
     fn skipping_rows_does_not_change_the_later_ones() -> Result<()> {

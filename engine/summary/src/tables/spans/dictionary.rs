@@ -10,10 +10,8 @@ use super::{
     page::INLINE,
 };
 use crate::{
-    rollup::{
-        bytes::{write_bytes, write_varint},
-        key::{NIL, TEXT, is_number, write_text},
-    },
+    bytes::{write_bytes, write_varint},
+    stored_value::{NIL, TEXT, is_number, write_text},
     tables::precision::{PLACEHOLDER, is_plain},
 };
 

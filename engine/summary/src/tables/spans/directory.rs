@@ -9,7 +9,7 @@ use skein_catalog::{
 };
 
 use crate::{
-    rollup::bytes::{Reader, corrupt, write_bytes, write_varint},
+    bytes::{Reader, corrupt, write_bytes, write_varint},
     tables::{compressed, decompressed, read_ranges, write_ranges},
 };
 

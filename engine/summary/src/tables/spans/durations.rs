@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use skein_base::error::Result;
 
 use crate::{
-    rollup::bytes::{Reader, corrupt},
+    bytes::{Reader, corrupt},
     tables::classes::{longest_of, shortest_of},
 };
 

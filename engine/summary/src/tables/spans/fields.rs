@@ -23,11 +23,9 @@ use skein_traceql::{AttributeScope, FieldRef};
 use super::{RESOURCES, SCOPES};
 use crate::{
     attributes::{AttributeValue, FrameAttributes, ScopeAttributes},
-    rollup::{
-        bytes::{Reader, write_bytes},
-        key::{TEXT, write_text, write_value},
-    },
+    bytes::{Reader, write_bytes},
     scalars::Scalar,
+    stored_value::{TEXT, write_text, write_value},
     tables::{
         chunk::{Label, VALUE_BYTES_MAX},
         extraction::{NO_CODE, code_of, roots_of},

@@ -17,7 +17,7 @@ use super::{
     selection::{ChosenService, Substitute},
 };
 use crate::{
-    rollup::bytes::{Reader, corrupt},
+    bytes::{Reader, corrupt},
     tables::{
         classes::{NO_DURATION, longest_of, shortest_of},
         layout::SERVICE,

@@ -20,7 +20,7 @@ use super::{
     service::SealedService,
 };
 use crate::{
-    rollup::bytes::{Reader, corrupt, write_bytes, write_varint},
+    bytes::{Reader, corrupt, write_bytes, write_varint},
     tables::{
         compressed,
         layout::{DURATION, KIND, NAME, OPERATION_KEYS, PARENT, SPAN, STATUS},

@@ -24,7 +24,7 @@ use super::{
     projection::{Counted, Projection},
 };
 use crate::{
-    rollup::bytes::corrupt,
+    bytes::corrupt,
     tables::{
         ChunkParts, OrScan, StoredChunk, TableFilter, TableReader,
         chunk::{Label, value_of},

@@ -22,10 +22,8 @@ use super::{
     plain_column_of, presence_of,
 };
 use crate::{
-    rollup::{
-        bytes::{Reader, write_signed, write_varint},
-        key::write_value,
-    },
+    bytes::{Reader, write_signed, write_varint},
+    stored_value::write_value,
     tables::{
         SECOND_NANOS,
         chunk::value_of,

@@ -14,11 +14,11 @@ use skein_catalog::{
 use skein_source::probes::COVERAGE_HASHES;
 use skein_summary::{attributes::FrameAttributes, substrings::add_substring_hashes};
 
-use super::SegmentMerge;
 use crate::jobs::{
     JobLimits, computed,
     loading::load_all,
     reading::{BlockReads, GroupRows},
+    segment_merge::SegmentMerge,
 };
 
 /// With two, the next row group is read while the present one is worked on.
@@ -26,16 +26,16 @@ const READS_AT_ONCE: usize = 2;
 
 /// The postings that a segment merge adds to `values`.
 #[derive(Default)]
-pub(super) struct Backfill {
+pub(in crate::jobs) struct Backfill {
     /// Ascending, with the numbers that row groups have in the merged segment.
-    pub(super) postings: Vec<Posting>,
+    pub(in crate::jobs) postings: Vec<Posting>,
     /// True if some blocks are left to the next merge.
-    pub(super) is_partial: bool,
+    pub(in crate::jobs) is_partial: bool,
 }
 
 /// Reads the blocks that lack the postings, newest first, until a budget is spent. Skips corrupt
 /// blocks. Errors: those of the store, `Data` for a corrupt segment.
-pub(super) async fn read(
+pub(in crate::jobs) async fn read(
     merge: &SegmentMerge<'_>,
     output: &Blocks,
     limits: JobLimits,

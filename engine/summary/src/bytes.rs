@@ -1,4 +1,4 @@
-//! Writes and reads the numbers and byte strings of which rollups are made.
+//! Writes and reads the numbers and byte strings of which tables are made.
 
 use skein_base::error::{Error, Result};
 use skein_spans::otlp::wire::{self, read_varint};
