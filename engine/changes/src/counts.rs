@@ -105,7 +105,8 @@ impl Counts {
                 sums.iter_mut().zip(&series.counts).for_each(|(sum, &count)| *sum += count as f64);
             };
             add(&mut counts.all);
-            add(counts.durations.entry(series.duration_nanos_max).or_insert(vec![0.0; len]));
+            let bucket = counts.durations.entry(series.duration_nanos_max);
+            add(bucket.or_insert_with(|| vec![0.0; len]));
             if series.failed {
                 add(&mut counts.failed);
             }
@@ -213,14 +214,19 @@ impl Counts {
                 slow_nanos,
                 episode,
             };
-            let errors = self.episodes(&counts.failed, counts, ERRORS_FACTOR, until, margin);
+            let longest: Vec<f64> =
+                (0..self.steps.len).map(|step| counts.longest_seconds(step)).collect();
+            let episodes_of = |hits: &[f64], factor: f64| {
+                self.episodes(&self.cells(hits, counts, &longest), factor, until, margin)
+            };
+            let errors = episodes_of(&counts.failed, ERRORS_FACTOR);
             candidates.extend(errors.into_iter().map(|episode| candidate(None, episode)));
 
             let mut slow = counts.all.clone();
             let mut slowdowns = Vec::new();
             for (&nanos_max, faster) in &counts.durations {
                 slow.iter_mut().zip(faster).for_each(|(slow, faster)| *slow -= faster);
-                let episodes = self.episodes(&slow, counts, SLOW_FACTOR, until, margin);
+                let episodes = episodes_of(&slow, SLOW_FACTOR);
                 slowdowns.extend(episodes.into_iter().map(|it| candidate(Some(nanos_max), it)));
             }
             let clearest =
@@ -232,24 +238,28 @@ impl Counts {
         candidates
     }
 
+    /// Returns the steps in which an operation has spans. `longest` has the seconds of the longest
+    /// span of each step.
+    fn cells(&self, hits: &[f64], counts: &OperationCounts, longest: &[f64]) -> Vec<Cell> {
+        let mut cells = Vec::with_capacity(hits.len());
+        let steps = hits.iter().zip(&counts.all).enumerate();
+        cells.extend(steps.filter(|(_, (_, all))| **all > 0.0).map(|(at, (&hits, &all))| Cell {
+            time: self.steps.time(at),
+            tally: Tally { hits, all },
+            seconds: if hits > 0.0 { longest[at] } else { 0.0 },
+            waited: 0.0,
+            cause: None,
+        }));
+        cells
+    }
+
     fn episodes(
         &self,
-        hits: &[f64],
-        counts: &OperationCounts,
+        cells: &[Cell],
         factor: f64,
         complete_until: f64,
         margin: usize,
     ) -> Vec<Episode> {
-        let cells: Vec<Cell> = (hits.iter().zip(&counts.all).enumerate())
-            .filter(|(_, (_, all))| **all > 0.0)
-            .map(|(at, (&hits, &all))| Cell {
-                time: self.steps.time(at),
-                tally: Tally { hits, all },
-                seconds: if hits > 0.0 { counts.longest_seconds(at) } else { 0.0 },
-                waited: 0.0,
-                cause: None,
-            })
-            .collect();
         let rule = Rule {
             peers: self.operations.len(),
             factor,
@@ -257,9 +267,9 @@ impl Counts {
             from_start: true,
             complete_until,
         };
-        let mut episodes = scan::episodes_with_margin(&cells, rule, margin);
+        let mut episodes = scan::episodes_with_margin(cells, rule, margin);
         for episode in &mut episodes {
-            episode.period = self.period(&cells, episode);
+            episode.period = self.period(cells, episode);
         }
         episodes
     }

@@ -23,6 +23,9 @@ const OUTSIDE_MIN: f64 = 5.0;
 /// A claim must be this many times likelier than its opposite.
 const ODDS: f64 = 100.0;
 
+/// Rounding and approximations change a score by less than this.
+pub(crate) const SCORE_ERROR_MAX: f64 = 0.01;
+
 /// Two changes that begin within this time begin together. Faults take seconds to spread.
 pub(crate) const TOGETHER_SECONDS: f64 = 15.0;
 
@@ -101,6 +104,11 @@ impl Tally {
 
     fn minus(self, other: Self) -> Self {
         Self { hits: self.hits - other.hits, all: self.all - other.all }
+    }
+
+    /// The log-likelihood if the share is the observed one. No other share has a higher one.
+    fn ln_own_share(self) -> f64 {
+        surprise(self.hits, self.all) + surprise(self.all - self.hits, self.all)
     }
 
     /// The log-likelihood if any share is as likely as any other.
@@ -290,7 +298,8 @@ struct Scan<'a> {
 impl<'a> Scan<'a> {
     fn new(cells: &'a [Cell], rule: Rule) -> Self {
         let mut rest = Tally::default();
-        let mut sums = vec![rest];
+        let mut sums = Vec::with_capacity(cells.len() + 1);
+        sums.push(rest);
         for cell in cells {
             rest = rest.plus(cell.tally);
             sums.push(rest);
@@ -316,15 +325,24 @@ impl<'a> Scan<'a> {
             return None;
         }
         let overall = self.rest.estimate();
+        let least_score = score_min(self.rule.peers);
+        let ln_one_share = self.rest.ln_healthy();
         let mut best: Option<(f64, Range<usize>)> = None;
         let mut pairs = vec![(overall / 8.0, overall), (overall / 2.0, (1.0 + overall) / 2.0)];
         pairs.extend([2.0, 8.0, 32.0].map(|times| (overall / 2.0, overall * times)));
         for _ in 0..2 {
             for (low, high) in pairs.drain(..).filter(|&(low, high)| low < high && high < 1.0) {
                 for range in self.likeliest(low, high) {
+                    let to_beat = best.as_ref().map_or(least_score, |best| best.0);
+                    // Nearly all series are healthy, and their scores need not be computed.
+                    let may_win = |range: &Range<usize>| {
+                        self.ln_best_fit(range) - ln_one_share > to_beat - SCORE_ERROR_MAX
+                    };
+                    if !may_win(&range) && !may_win(&(range.start..self.cells.len())) {
+                        continue;
+                    }
                     let range = self.until_recovery(range);
                     let score = self.score(&range, self.rest.minus(self.tally(&range)));
-                    let to_beat = best.as_ref().map_or(score_min(self.rule.peers), |best| best.0);
                     if score > to_beat && self.counts(&range) {
                         best = Some((score, range));
                     }
@@ -334,6 +352,13 @@ impl<'a> Scan<'a> {
             pairs.push((self.rest.minus(inside).estimate(), inside.estimate()));
         }
         best.map(|(_, range)| range)
+    }
+
+    /// Returns the log-likelihood if a free period and the other free cells each have the share that
+    /// fits them best. [`score`](Self::score) averages over all shares, so its likelihood is lower.
+    fn ln_best_fit(&self, range: &Range<usize>) -> f64 {
+        let inside = self.tally(range);
+        inside.ln_own_share() + self.rest.minus(inside).ln_own_share()
     }
 
     /// Returns, for each free stretch, its likeliest period and its likeliest period that lasts to

@@ -15,7 +15,7 @@ use crate::{
     answers::Operation,
     chart,
     sample::Sample,
-    scan::{HITS_MIN, Period, score_min},
+    scan::{HITS_MIN, Period, SCORE_ERROR_MAX, score_min},
     statistics::{self, surprise},
     text::{number, operation_condition},
     visits::{Role, Use, Visits},
@@ -267,8 +267,19 @@ impl Rates<'_> {
             surprise(inside, expected) + surprise(sums[len] - inside, sums[len] - expected)
                 - self.choices(steps)
         };
+        // A score is at most the fit, and the fit is at most Pearson's chi-square, which needs no
+        // logarithm. It rules out nearly all of the thousands of periods of a steady service.
+        let least_ongoing = score_min(self.peers) - SCORE_ERROR_MAX;
+        let least_ended = least_ongoing + self.choices(&(first..first));
+        let may_count = |steps: &Range<usize>| {
+            let expected = mean * steps.len() as f64;
+            let excess = sums[steps.end] - sums[steps.start] - expected;
+            let least = if steps.end < len { least_ended } else { least_ongoing };
+            excess * excess * sums[len] >= least * expected * (sums[len] - expected)
+        };
         let periods = (first..len).flat_map(|start| (start + 1..=len).map(move |end| start..end));
-        let (_, steps) = (periods.filter(|steps| self.counts_as_change(first, steps)))
+        let (_, steps) = periods
+            .filter(|steps| may_count(steps) && self.counts_as_change(first, steps))
             .map(|steps| (fit(&steps), steps))
             .max_by(|a, b| a.0.total_cmp(&b.0))?;
 
