@@ -1,106 +1,172 @@
-//! Reads span attributes straight from their columns. As OTLP, each would cost two allocations, and
-//! each repeated text a lookup. The ids of links are read so too, because OTLP would need their attributes.
-
-use std::sync::Arc;
+//! Reads the attributes of spans and events from their columns. Each column is walked once, and only
+//! where it has values.
 
 use arrow::{
-    array::{Array, ArrayRef, Int64Array},
-    buffer::OffsetBuffer,
+    array::{Array, BinaryArray},
     record_batch::RecordBatch,
 };
-use skein_base::error::Result;
-use skein_changes::{AttributeId, Key, SpanId, Spans, TraceId, Value};
-use skein_proto::otlp::trace::v1::Span;
+use skein_base::{error::Result, stop};
+use skein_changes::{AttributeId, Key, Spans, Value};
 use skein_spans::{
-    read::{ColumnFinder, Texts, Typed, ints, list_items, list_opt},
-    schema::{RARE, SpanSchema},
+    otlp::{
+        assemble::entries,
+        wire::{AnyValue, key_values},
+    },
+    read::{ColumnFinder, Texts, Typed, binary_opt, list_items, list_opt, texts},
+    schema::{AttributeField, NestedScope, REST_NAME, SpanSchema},
 };
 
-/// The column of span flags. The analysis ignores them, so it carries each span's row through the
-/// assembler, which reorders spans.
-const FLAGS: &str = RARE[0].2;
-
-const LINKS: &str = "links";
-
-/// The span attribute columns and the links of one batch.
-pub(super) struct AttributeColumns<'a> {
-    columns: Vec<Column<'a>>,
-    /// The position of each row's first link in `links`.
-    link_offsets: Option<OffsetBuffer<i32>>,
-    links: Vec<(TraceId, SpanId)>,
+/// The attributes of each span of a batch: its own, those of its events, and its status message.
+pub(super) struct RowAttributes {
+    /// The position of each row's first attribute in `ids`, and then the length of `ids`.
+    offsets: Vec<usize>,
+    ids: Vec<AttributeId>,
 }
 
-struct Column<'a> {
-    key: &'a str,
-    values: Typed,
-    /// The attribute of each dictionary entry that has occurred.
-    known: Vec<Option<AttributeId>>,
-}
-
-impl<'a> AttributeColumns<'a> {
-    /// Splits `batch` into these columns and the rest. Errors: `Data`.
-    pub(super) fn split(
+impl RowAttributes {
+    /// Adds the attributes of `batch` to `spans`. Of those without a column, only `keys` are added,
+    /// or all. Errors: `Data`, `Cancelled`.
+    pub(super) fn of(
         batch: &RecordBatch,
-        schema: &'a SpanSchema,
-    ) -> Result<(Self, RecordBatch)> {
-        let (finder, mut columns) = (ColumnFinder::new(batch), Vec::new());
-        for field in &schema.attributes {
-            if let Some(array) = finder.find(&field.name)
-                && array.null_count() < array.len()
-            {
-                let values = Typed::of(array)?;
-                columns.push(Column { key: &field.column.key, values, known: Vec::new() });
+        schema: &SpanSchema,
+        keys: Option<&[Key<'static>]>,
+        spans: &mut Spans,
+    ) -> Result<Self> {
+        let mut reader = Reader { spans, keys, found: Vec::new() };
+        reader.add_columns(batch, &schema.attributes, span_key)?;
+        reader.add_rest(binary_opt(batch, REST_NAME)?, span_key);
+        let messages = texts(batch, "status_message")?;
+        for row in 0..batch.num_rows() {
+            if let Some(message) = messages.get(row).filter(|message| !message.is_empty()) {
+                reader.add(row, Key::StatusMessage, Value::Text(message));
             }
         }
-        let (list, mut links) = (list_opt(batch, LINKS)?, Vec::new());
-        if let Some(items) = list.map(list_items).transpose()? {
-            let (high, low) = (ints(&items, "trace_id_high")?, ints(&items, "trace_id_low")?);
-            let trace = |at| skein_spans::TraceId::from_halves(high.value(at), low.value(at)).0;
-            let spans = ints(&items, "span_id")?.values().iter().enumerate();
-            links.extend(spans.map(|(at, span)| (trace(at), span.to_be_bytes())));
+        let mut found = std::mem::take(&mut reader.found);
+
+        if let Some(list) = list_opt(batch, "events")? {
+            let events = list_items(list)?;
+            let names = Typed::Text(texts(&events, "name")?);
+            reader.add_column(Key::EventName, &names, events.num_rows());
+            reader.add_columns(&events, &schema.event_attributes, event_key)?;
+            reader.add_rest(binary_opt(&events, NestedScope::Event.rest_name())?, event_key);
+            let mut rows = vec![None; events.num_rows()];
+            (0..batch.num_rows()).for_each(|row| rows[entries(list, row)].fill(Some(row as u32)));
+            let of_rows =
+                reader.found.iter().filter_map(|&(at, id)| Some((rows[at as usize]?, id)));
+            found.extend(of_rows);
         }
-        let own = Self { columns, link_offsets: list.map(|it| it.offsets().clone()), links };
-        let rows: ArrayRef = Arc::new(Int64Array::from_iter_values(0..batch.num_rows() as i64));
-        let names = batch.schema_ref().fields().iter().map(|field| field.name().as_str());
-        let rest = (names.zip(batch.columns().iter().cloned()))
-            .filter(|(name, _)| !name.starts_with("span.") && *name != FLAGS && *name != LINKS);
-        Ok((own, RecordBatch::try_from_iter(rest.chain([(FLAGS, rows)]))?))
+        Ok(Self::by_row(&found, batch.num_rows()))
     }
 
-    /// Returns the links of a span that was assembled from the rest of the batch.
-    pub(super) fn links(&self, span: &Span) -> &[(TraceId, SpanId)] {
-        let (Some(offsets), row) = (&self.link_offsets, span.flags as usize) else { return &[] };
-        &self.links[offsets[row] as usize..offsets[row + 1] as usize]
+    /// Groups attributes by their rows, with a counting sort.
+    fn by_row(found: &[(u32, AttributeId)], rows: usize) -> Self {
+        let mut offsets = vec![0; rows + 1];
+        found.iter().for_each(|&(row, _)| offsets[row as usize] += 1);
+        (1..=rows).for_each(|row| offsets[row] += offsets[row - 1]);
+        let mut ids: Vec<AttributeId> = found.iter().map(|&(_, id)| id).collect();
+        // Each offset moves from the end of its row to the start.
+        for &(row, id) in found.iter().rev() {
+            offsets[row as usize] -= 1;
+            ids[offsets[row as usize]] = id;
+        }
+        Self { offsets, ids }
     }
 
-    /// Adds the attributes of a span that was assembled from the rest of the batch.
-    pub(super) fn add(&mut self, spans: &mut Spans, span: &Span, ids: &mut Vec<AttributeId>) {
-        let row = span.flags as usize;
-        for column in &mut self.columns {
-            if column.values.is_valid(row) {
-                ids.push(column.attribute(spans, row));
+    pub(super) fn of_row(&self, row: usize) -> &[AttributeId] {
+        &self.ids[self.offsets[row]..self.offsets[row + 1]]
+    }
+}
+
+type KeyOfName = for<'a> fn(&'a str) -> Key<'a>;
+
+fn span_key(name: &str) -> Key<'_> {
+    Key::Span(name)
+}
+
+fn event_key(name: &str) -> Key<'_> {
+    Key::Event(name)
+}
+
+/// Collects the attributes of spans, or of events.
+struct Reader<'a> {
+    spans: &'a mut Spans,
+    keys: Option<&'a [Key<'static>]>,
+    /// Each attribute with the position of its span or event.
+    found: Vec<(u32, AttributeId)>,
+}
+
+impl Reader<'_> {
+    fn add(&mut self, at: usize, key: Key<'_>, value: Value<'_>) {
+        self.found.push((at as u32, self.spans.attribute(key, value)));
+    }
+
+    /// Adds those of `fields` that `batch` has.
+    fn add_columns(
+        &mut self,
+        batch: &RecordBatch,
+        fields: &[AttributeField],
+        key: KeyOfName,
+    ) -> Result<()> {
+        let finder = ColumnFinder::new(batch);
+        for field in fields {
+            if let Some(array) = finder.find(&field.name) {
+                stop::check()?;
+                self.add_column(key(&field.column.key), &Typed::of(array)?, array.len());
+            }
+        }
+        Ok(())
+    }
+
+    fn add_column(&mut self, key: Key<'_>, values: &Typed, length: usize) {
+        // The attribute of each dictionary entry that has occurred.
+        let mut known: Vec<Option<AttributeId>> = Vec::new();
+        let add = |at: usize| match values {
+            Typed::Text(Texts::Dictionary(dictionary, texts)) => {
+                let entry = dictionary.keys().value(at) as usize;
+                if known.len() <= entry {
+                    known.resize(entry + 1, None);
+                }
+                let look_up = || self.spans.attribute(key, Value::Text(texts.value(entry)));
+                let id = *known[entry].get_or_insert_with(look_up);
+                self.found.push((at as u32, id));
+            }
+            Typed::Text(texts) => self.add(at, key, Value::Text(texts.get(at).unwrap_or_default())),
+            Typed::Int(numbers) => self.add(at, key, Value::Int(numbers.value(at))),
+            Typed::Double(numbers) => self.add(at, key, Value::Float(numbers.value(at))),
+            Typed::Bool(truths) => self.add(at, key, Value::Bool(truths.value(at))),
+        };
+        match values.nulls() {
+            Some(nulls) => nulls.valid_indices().for_each(add),
+            None => (0..length).for_each(add),
+        }
+    }
+
+    /// Adds the attributes that have no column.
+    fn add_rest(&mut self, rest: Option<&BinaryArray>, key: KeyOfName) {
+        for (at, message) in rest.into_iter().flatten().enumerate() {
+            for pair in key_values(message.unwrap_or_default(), 1) {
+                let name = String::from_utf8_lossy(pair.key);
+                let key = key(&name);
+                if self.keys.is_none_or(|keys| keys.contains(&key)) {
+                    let id = pair.value.and_then(|value| encoded_attribute(self.spans, key, value));
+                    self.found.extend(id.map(|id| (at as u32, id)));
+                }
             }
         }
     }
 }
 
-impl Column<'_> {
-    fn attribute(&mut self, spans: &mut Spans, row: usize) -> AttributeId {
-        let key = Key::Span(self.key);
-        let value = match &self.values {
-            Typed::Text(Texts::Dictionary(dictionary, texts)) => {
-                let entry = dictionary.keys().value(row) as usize;
-                if self.known.len() <= entry {
-                    self.known.resize(entry + 1, None);
-                }
-                return *self.known[entry]
-                    .get_or_insert_with(|| spans.attribute(key, Value::Text(texts.value(entry))));
-            }
-            Typed::Text(texts) => Value::Text(texts.get(row).unwrap_or_default()),
-            Typed::Int(values) => Value::Int(values.value(row)),
-            Typed::Double(values) => Value::Float(values.value(row)),
-            Typed::Bool(values) => Value::Bool(values.value(row)),
-        };
-        spans.attribute(key, value)
-    }
+/// Returns the attribute whose value is an `AnyValue` message, or None for lists, maps and bytes.
+pub(super) fn encoded_attribute(
+    spans: &mut Spans,
+    key: Key<'_>,
+    value: &[u8],
+) -> Option<AttributeId> {
+    Some(match AnyValue::parse(value).ok()? {
+        AnyValue::String(text) => spans.attribute(key, Value::Text(&String::from_utf8_lossy(text))),
+        AnyValue::Int(number) => spans.attribute(key, Value::Int(number)),
+        AnyValue::Double(number) => spans.attribute(key, Value::Float(number)),
+        AnyValue::Bool(truth) => spans.attribute(key, Value::Bool(truth)),
+        _ => return None,
+    })
 }

@@ -1,40 +1,62 @@
 //! Reads the traces of a sample, and adds their spans to the table of the analysis.
 //!
-//! Except for their attribute columns and links, the rows go through OTLP, as those of a trace by id do. So the
-//! analysis also sees attributes without a column and events, in all formats of blocks.
+//! The columns go straight into the table. A resource is parsed once per sample, and an entry of a
+//! dictionary is looked up once per row group.
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::HashMap, ops::Range, sync::Arc};
 
+use arrow::{array::Array, record_batch::RecordBatch};
 use parking_lot::Mutex;
 use skein_base::{
-    error::Result,
+    error::{Error, Result},
     memory::{Pool, Reservation},
     stop,
 };
-use skein_changes::{AttributeId, Key, Kind, Span, Spans, Value};
-use skein_proto::otlp::{
-    common::v1::{KeyValue, any_value},
-    trace::v1::{self as otlp, ResourceSpans, span::SpanKind, status::StatusCode},
-};
+use skein_changes::{AttributeId, Key, Span, SpanId, Spans, TraceId};
+use skein_eval::vector::{kind_of, status_of};
 use skein_series::weights::of_tracestate;
 use skein_source::{SourceRef, read::read_reserved, stats::ScanMetrics};
-use skein_spans::{otlp::assemble::TraceAssembler, read::small_ints};
+use skein_spans::{
+    otlp::{assemble::entries, wire::AnyValue},
+    read::{Texts, ints, list_items, list_opt, small_ints, texts},
+    shared::SharedSnapshot,
+};
+use skein_traceql::Status;
 use tokio::sync::Semaphore;
 
-use super::{attribute_columns::AttributeColumns, lowest_ranks::KeptTrace, wanted::Wanted};
+use super::{
+    attribute_columns::{RowAttributes, encoded_attribute},
+    lowest_ranks::KeptTrace,
+    wanted::Wanted,
+};
 
-/// The spans that are OTLP messages at the same time. These take ten times the memory of the table.
-const SPANS_AT_ONCE: usize = 2048;
+/// The memory of a span while it is added: its place in the table, and its attributes twice.
+const ADDED_SPAN_BYTES: usize = 384;
 
 /// Concurrent reads take this fraction of the memory of all queries, unless one alone needs more.
 const READS_DIVISOR: usize = 3;
 
-/// A large value is in memory as a page, in an array, and in a message.
-const LARGE_VALUE_COPIES: u64 = 3;
+/// A large value is in memory as a page and in an array.
+const LARGE_VALUE_COPIES: u64 = 2;
+
+/// A resource in the form of the table.
+struct Resource {
+    service: String,
+    attributes: Vec<AttributeId>,
+}
+
+/// The table, with the resources that it has.
+#[derive(Default)]
+struct Table {
+    spans: Spans,
+    /// By their stored form, which all sources share.
+    resources: HashMap<Arc<[u8]>, Arc<Resource>>,
+    resource_bytes: usize,
+}
 
 /// Fills one table from several tasks.
 pub(super) struct Filler {
-    spans: Mutex<Spans>,
+    table: Mutex<Table>,
     memory: Reservation,
     /// A permit for each KiB that reads may take, and their number.
     reads: Semaphore,
@@ -50,7 +72,7 @@ impl Filler {
         Self {
             reads: Semaphore::new(reads_kib as usize),
             reads_kib,
-            spans: Mutex::default(),
+            table: Mutex::default(),
             memory: Reservation::new("sampled traces", pool),
             metrics,
         }
@@ -58,7 +80,7 @@ impl Filler {
 
     /// Returns the table.
     pub(super) fn take(&self) -> Spans {
-        std::mem::take(&mut self.spans.lock())
+        std::mem::take(&mut *self.table.lock()).spans
     }
 
     /// Adds `traces` or parts, which lie in row group `group` in this order. Cost: one read.
@@ -90,116 +112,124 @@ impl Filler {
         let may_skip = wanted.large.is_some() && source.block().is_some();
         let bytes = read + LARGE_VALUE_COPIES * if may_skip { large.min(read) } else { large };
         let _turn = self.reads.acquire_many((bytes >> 10).min(self.reads_kib.into()) as u32).await;
-        let (schema, reading) = (source.schema(), self.memory.another());
+        let reading = self.memory.another();
         let batch =
             read_reserved(&reading, source, group, &columns, &events, Some(&ranges), &self.metrics)
                 .await?;
-        let (mut attributes, batch) = AttributeColumns::split(&batch, schema)?;
-        let resource_ids = small_ints(&batch, "resource_id")?;
-        for matched in [false, true] {
-            let mut rows: Vec<usize> =
-                (0..is_matched.len()).filter(|&row| is_matched[row] == matched).collect();
-            // Each chunk decodes the resources of its spans.
-            rows.sort_by_key(|&row| resource_ids.value(row));
-            for rows in rows.chunks(SPANS_AT_ONCE) {
+        reading.grow(batch.num_rows() * ADDED_SPAN_BYTES)?;
+        let mut table = self.table.lock();
+        table.add(&batch, source, &is_matched, wanted.keys.as_deref())?;
+        self.memory.settle(table.spans.bytes() + table.resource_bytes)
+    }
+}
+
+impl Table {
+    /// Adds all rows of `batch`. Of the attributes without a column, only `keys` are added, or all.
+    /// Errors: `Data`, `Cancelled`.
+    fn add(
+        &mut self,
+        batch: &RecordBatch,
+        source: &SourceRef,
+        is_matched: &[bool],
+        keys: Option<&[Key<'static>]>,
+    ) -> Result<()> {
+        let own_attributes = RowAttributes::of(batch, source.schema(), keys, &mut self.spans)?;
+        let links = links_of(batch)?;
+        let link_lists = list_opt(batch, "links")?;
+        let trace_highs = ints(batch, "trace_id_high")?;
+        let trace_lows = ints(batch, "trace_id_low")?;
+        let span_ids = ints(batch, "span_id")?;
+        let absent_parents = ints(batch, "parent_span_id")?;
+        let parent_distances = small_ints(batch, "parent_distance")?;
+        let trace_starts = ints(batch, "trace_start_unix_nano")?;
+        let start_offsets = ints(batch, "start_offset_nanos")?;
+        let durations = ints(batch, "duration_nanos")?;
+        let names = texts(batch, "name")?;
+        let kinds = small_ints(batch, "kind")?;
+        let statuses = small_ints(batch, "status_code")?;
+        let resource_ids = small_ints(batch, "resource_id")?;
+        let trace_states = batch.column_by_name("trace_state").map(Texts::of).transpose()?;
+
+        let mut resources: Vec<Option<Arc<Resource>>> = vec![None; source.resources().len()];
+        let mut attributes = Vec::new();
+        for (row, &matched) in is_matched.iter().enumerate() {
+            if row % stop::ROWS_BETWEEN_CHECKS == 0 {
                 stop::check()?;
-                let messages = self.memory.another();
-                let mut assembler = TraceAssembler::within(&messages);
-                let (resources, scopes) = (source.resources(), source.scopes());
-                assembler.add(&batch, rows.iter().copied(), schema, resources, scopes)?;
-                let mut spans = self.spans.lock();
-                for resource in assembler.finish() {
-                    push_resource(&mut spans, &resource, &mut attributes, matched);
-                }
-                self.memory.settle(spans.bytes())?;
             }
+            let id = resource_ids.value(row) as usize;
+            let missing = || Error::data(format!("resource {id} is missing"));
+            let resource = resources.get_mut(id).ok_or_else(missing)?;
+            let resource = resource.get_or_insert_with(|| self.resource(source.resources(), id));
+            attributes.clear();
+            attributes.extend_from_slice(&resource.attributes);
+            attributes.extend_from_slice(own_attributes.of_row(row));
+
+            let parent_id = match parent_distances.value(row) {
+                distance @ 1.. => {
+                    let outside = || Error::data("a parent reference points outside its trace");
+                    span_ids.value(row.checked_sub(distance as usize).ok_or_else(outside)?)
+                }
+                _ if absent_parents.is_valid(row) => absent_parents.value(row),
+                _ => 0,
+            };
+            let start = trace_starts.value(row).wrapping_add(start_offsets.value(row)) as u64;
+            let end = start.wrapping_add(durations.value(row) as u64);
+            let trace_state = trace_states.as_ref().and_then(|states| states.get(row));
+            self.spans.push(Span {
+                trace_id: trace_id(trace_highs.value(row), trace_lows.value(row)),
+                span_id: span_ids.value(row).to_be_bytes(),
+                parent_id: parent_id.to_be_bytes(),
+                service: &resource.service,
+                name: names.get(row).unwrap_or_default(),
+                kind: kind_of(kinds.value(row)),
+                failed: status_of(statuses.value(row)) == Status::Error,
+                start_unix_nano: start,
+                duration_nanos: if start == 0 { 0 } else { end.saturating_sub(start) },
+                attributes: &attributes,
+                links: &links[link_lists.map_or(0..0, |lists| entries(lists, row))],
+                matched,
+                weight: trace_state.and_then(of_tracestate).map_or(1.0, |it| it.as_f64() as f32),
+            });
         }
         Ok(())
     }
+
+    /// Returns entry `id` of `table`, and parses it if it is new.
+    fn resource(&mut self, table: &SharedSnapshot, id: usize) -> Arc<Resource> {
+        let stored = &table.entries()[id];
+        if let Some(known) = self.resources.get(stored) {
+            return known.clone();
+        }
+        let service = table.encoded_attributes(id).find(|(key, _)| key == "service.name");
+        let service = match service.map(|(_, value)| AnyValue::parse(value)) {
+            Some(Ok(AnyValue::String(name))) => String::from_utf8_lossy(name).into_owned(),
+            _ => String::new(),
+        };
+        let attributes: Vec<AttributeId> = table
+            .encoded_attributes(id)
+            .filter_map(|(key, value)| {
+                encoded_attribute(&mut self.spans, Key::Resource(&key), value)
+            })
+            .collect();
+        self.resource_bytes += stored.len() + service.len() + size_of_val(&*attributes);
+        let resource = Arc::new(Resource { service, attributes });
+        self.resources.insert(stored.clone(), resource.clone());
+        resource
+    }
 }
 
-fn push_resource(
-    spans: &mut Spans,
-    resource: &ResourceSpans,
-    columns: &mut AttributeColumns<'_>,
-    matched: bool,
-) {
-    let own = resource.resource.as_ref().map_or(&[][..], |resource| &resource.attributes);
-    let service = match own.iter().find(|it| it.key == "service.name").and_then(value_of) {
-        Some(Value::Text(service)) => service,
-        _ => "",
+/// Returns the ends of all links of `batch`, in the order of their list.
+fn links_of(batch: &RecordBatch) -> Result<Vec<(TraceId, SpanId)>> {
+    let Some(items) = list_opt(batch, "links")?.map(list_items).transpose()? else {
+        return Ok(Vec::new());
     };
-    let mut attributes = Vec::new();
-    add_attributes(spans, own, Key::Resource, &mut attributes);
-    let of_resource = attributes.len();
-    for span in resource.scope_spans.iter().flat_map(|scope| &scope.spans) {
-        attributes.truncate(of_resource);
-        columns.add(spans, span, &mut attributes);
-        add_own_attributes(spans, span, &mut attributes);
-        let (start, end) = (span.start_time_unix_nano, span.end_time_unix_nano);
-        spans.push(Span {
-            trace_id: id(&span.trace_id),
-            span_id: id(&span.span_id),
-            parent_id: id(&span.parent_span_id),
-            service,
-            name: &span.name,
-            kind: kind_of(span.kind()),
-            failed: span.status.as_ref().is_some_and(|it| it.code() == StatusCode::Error),
-            start_unix_nano: start,
-            duration_nanos: if start == 0 { 0 } else { end.saturating_sub(start) },
-            attributes: &attributes,
-            links: columns.links(span),
-            matched,
-            weight: of_tracestate(&span.trace_state).map_or(1.0, |it| it.as_f64() as f32),
-        });
-    }
+    let highs = ints(&items, "trace_id_high")?;
+    let lows = ints(&items, "trace_id_low")?;
+    let spans = ints(&items, "span_id")?;
+    let link = |at| (trace_id(highs.value(at), lows.value(at)), spans.value(at).to_be_bytes());
+    Ok((0..items.num_rows()).map(link).collect())
 }
 
-/// Adds the attributes of a span and of its events, and the message of its status.
-fn add_own_attributes(spans: &mut Spans, span: &otlp::Span, ids: &mut Vec<AttributeId>) {
-    add_attributes(spans, &span.attributes, Key::Span, ids);
-    for event in &span.events {
-        ids.push(spans.attribute(Key::EventName, Value::Text(&event.name)));
-        add_attributes(spans, &event.attributes, Key::Event, ids);
-    }
-    if let Some(status) = span.status.as_ref().filter(|status| !status.message.is_empty()) {
-        ids.push(spans.attribute(Key::StatusMessage, Value::Text(&status.message)));
-    }
-}
-
-fn add_attributes<'a>(
-    spans: &mut Spans,
-    attributes: &'a [KeyValue],
-    key: fn(&'a str) -> Key<'a>,
-    ids: &mut Vec<AttributeId>,
-) {
-    let id_of = |it: &'a KeyValue| Some(spans.attribute(key(&it.key), value_of(it)?));
-    ids.extend(attributes.iter().filter_map(id_of));
-}
-
-/// Returns None for lists, maps and bytes.
-fn value_of(attribute: &KeyValue) -> Option<Value<'_>> {
-    match attribute.value.as_ref()?.value.as_ref()? {
-        any_value::Value::StringValue(text) => Some(Value::Text(text)),
-        any_value::Value::IntValue(number) => Some(Value::Int(*number)),
-        any_value::Value::DoubleValue(number) => Some(Value::Float(*number)),
-        any_value::Value::BoolValue(truth) => Some(Value::Bool(*truth)),
-        _ => None,
-    }
-}
-
-/// Returns zeros for an id that is missing or has another length.
-fn id<const BYTES: usize>(bytes: &[u8]) -> [u8; BYTES] {
-    bytes.try_into().unwrap_or([0; BYTES])
-}
-
-fn kind_of(kind: SpanKind) -> Kind {
-    match kind {
-        SpanKind::Unspecified => Kind::Unspecified,
-        SpanKind::Internal => Kind::Internal,
-        SpanKind::Server => Kind::Server,
-        SpanKind::Client => Kind::Client,
-        SpanKind::Producer => Kind::Producer,
-        SpanKind::Consumer => Kind::Consumer,
-    }
+fn trace_id(high: i64, low: i64) -> TraceId {
+    skein_spans::TraceId::from_halves(high, low).0
 }

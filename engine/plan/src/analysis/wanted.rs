@@ -112,11 +112,15 @@ impl Wanted {
 
     /// Returns the columns of `source` that are read for the traces of the sample.
     pub(super) fn columns(&self, source: &SourceRef) -> (Vec<Column>, Vec<EventColumn>) {
-        use Column::{Descendants, RootName, RootService, Service, TraceDuration};
+        use Column::{Descendants, Rare, RootName, RootService, Scope, Service, TraceDuration};
         let ((mut columns, mut events), schema) = (all_columns(source), source.schema());
         columns.retain(|it| {
-            !matches!(it, Descendants | RootName | RootService | Service | TraceDuration)
+            !matches!(
+                it,
+                Descendants | Rare(_) | RootName | RootService | Scope | Service | TraceDuration
+            )
         });
+        events.retain(|it| !matches!(it, EventColumn::TimeOffset | EventColumn::DroppedAttributes));
         columns.iter_mut().filter(|it| **it == Column::Links).for_each(|it| *it = Column::LinkIds);
         if let Some(large) = &self.large {
             large.skip(source, &mut columns, &mut events);
