@@ -184,22 +184,40 @@ impl Sample {
     ) -> Result<()> {
         let spans_per_trace = self.spans.len().max(1) as f64 / known.len().max(1) as f64;
         let traces = spans_each as f64 / spans_per_trace;
-        let mut reads = 0;
-        for at in 0..self.candidates.len() {
-            let candidate = &self.candidates[at];
-            let is_over = candidate.episode.period.end.is_some_and(|end| end < f64::from(since));
-            if reads == CANDIDATE_READS_MAX || is_over || self.has_enough_of(candidate) {
-                continue;
+        let mut reads_left = CANDIDATE_READS_MAX;
+        let mut at_once = CANDIDATE_READS_MAX;
+        let mut next = 0;
+        loop {
+            let open = (next..self.candidates.len()).filter(|&at| self.needs_read(at, since));
+            let open: Vec<usize> = open.take(at_once.min(reads_left)).collect();
+            if open.is_empty() {
+                return Ok(());
             }
-            reads += 1;
-            let purpose = candidate.slow_nanos.map(|_| at);
-            let selection = self.aim_at(candidate, traces);
-            let spans =
-                read_traces(source, &selection, 2 * spans_each, self.spans.lacks_attributes)
-                    .await?;
-            self.add(&spans, known, purpose);
+            let selections: Vec<Selection> =
+                open.iter().map(|&at| self.aim_at(&self.candidates[at], traces)).collect();
+            let keys = self.spans.lacks_attributes.then(detection_keys);
+            let (spans, selected) =
+                source.traces_of_several(&selections, 2 * spans_each, keys).await?;
+            let spans = spans.with_folded_names();
+            for (at, ids) in open.into_iter().zip(selected) {
+                next = at + 1;
+                if !self.needs_read(at, since) {
+                    // The traces of an earlier candidate were enough, as in a cascade. That may
+                    // happen again, so the others are read one by one.
+                    at_once = 1;
+                    continue;
+                }
+                reads_left -= 1;
+                let purpose = self.candidates[at].slow_nanos.map(|_| at);
+                self.add(&spans, ids, known, purpose);
+            }
         }
-        Ok(())
+    }
+
+    fn needs_read(&self, candidate: usize, since: u32) -> bool {
+        let candidate = &self.candidates[candidate];
+        let is_over = candidate.episode.period.end.is_some_and(|end| end < f64::from(since));
+        !is_over && !self.has_enough_of(candidate)
     }
 
     fn has_enough_of(&self, candidate: &Candidate) -> bool {
@@ -265,18 +283,22 @@ impl Sample {
             let selection = Selection::Ids { ids, within };
             let spans =
                 read_traces(source, &selection, spans_max, self.spans.lacks_attributes).await?;
-            self.add(&spans, known, None);
+            self.add(&spans, spans.rows.iter().map(|row| row.trace_id), known, None);
         }
         Ok(())
     }
 
-    fn add(&mut self, spans: &Spans, known: &mut HashSet<TraceId>, candidate: Option<usize>) {
-        self.spans.append(spans, |id| !known.contains(id));
-        for row in &spans.rows {
-            if known.insert(row.trace_id) {
-                self.added.insert(row.trace_id, candidate);
-            }
-        }
+    /// Adds those of the traces `ids` of `spans` that are not `known`.
+    fn add(
+        &mut self,
+        spans: &Spans,
+        ids: impl IntoIterator<Item = TraceId>,
+        known: &mut HashSet<TraceId>,
+        candidate: Option<usize>,
+    ) {
+        let new: HashSet<TraceId> = ids.into_iter().filter(|id| known.insert(*id)).collect();
+        self.spans.append(spans, |id| new.contains(id));
+        self.added.extend(new.into_iter().map(|id| (id, candidate)));
     }
 }
 

@@ -29,6 +29,23 @@ pub trait Source: Send + Sync {
         self.traces(selection, spans_max).await
     }
 
+    /// Reads the traces of the first of `selections`, and of as many further ones as share its cost.
+    /// Returns their spans, and for each of these selections the ids of its traces. Each has the
+    /// traces that [`traces`](Self::traces), or with `keys` [`traces_with`](Self::traces_with), returns.
+    async fn traces_of_several(
+        &self,
+        selections: &[Selection],
+        spans_max: usize,
+        keys: Option<Vec<Key<'static>>>,
+    ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
+        let spans = match keys {
+            Some(keys) => self.traces_with(&selections[0], spans_max, keys).await?,
+            None => self.traces(&selections[0], spans_max).await?,
+        };
+        let ids = spans.rows.iter().map(|row| row.trace_id).collect();
+        Ok((spans, vec![ids]))
+    }
+
     /// Returns false if the window probably has no change to explain, even if its counts have candidates.
     /// The attributes for evidence are then read on demand. This affects only the cost.
     fn expects_changes(&self) -> bool {

@@ -35,7 +35,7 @@ use futures::future::BoxFuture;
 use skein_base::{error::Result, memory::Reservation, stop, time::Window};
 use skein_catalog::ranges::Ranges;
 use skein_changes::{
-    Changes, CountSeries, Differences, Key, SPANS_MAX, Selection, Source, Spans, Steps,
+    Changes, CountSeries, Differences, Key, SPANS_MAX, Selection, Source, Spans, Steps, TraceId,
 };
 use skein_source::{indexed::ALL_SECONDS, set::SourceSet, stats::ScanMetrics};
 use tokio::sync::OnceCell;
@@ -337,6 +337,24 @@ impl Source for Reads<'_> {
     async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans> {
         let wanted = Wanted { large: Some(LargeColumns::default()), ..self.wanted(selection)? };
         self.current().analysis.sample(wanted, spans_max).await
+    }
+
+    async fn traces_of_several(
+        &self,
+        selections: &[Selection],
+        spans_max: usize,
+        keys: Option<Vec<Key<'static>>>,
+    ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
+        let analysis = &self.current().analysis;
+        let mut samplers = Vec::new();
+        for selection in selections {
+            let large = keys.is_none().then(LargeColumns::default);
+            let wanted = Wanted { keys: keys.clone(), large, ..self.wanted(selection)? };
+            samplers.push(Sampler::new(analysis, wanted, spans_max).await?);
+        }
+        let (spans, ids) = Sampler::read_together(samplers, analysis.reads_at_once()).await?;
+        analysis.sample_memory.grow(WORKING_FACTOR * spans.bytes())?;
+        Ok((spans, ids))
     }
 
     async fn traces_with(

@@ -4,7 +4,7 @@
 //!    of the other sources. If they are too many, keep some, evenly over time.
 //! 2. Find the wanted traces in each piece, and keep those with the [lowest ranks](super::lowest_ranks).
 //!    If the pieces are too large, each stops after its share of row groups with such traces.
-//! 3. Read the kept traces.
+//! 3. Read the kept traces. Several samples can share this step.
 //!
 //! A search in time slices merges only traces with duplicate spans. Other split traces are found by
 //! their parts, and each part is read together with the whole traces of its row group.
@@ -87,6 +87,32 @@ impl Piece {
     }
 }
 
+impl Place {
+    /// Returns a key that is the same in all samples of the same sources. Merge batches have none.
+    fn key(&self) -> Option<PlaceKey> {
+        match self {
+            Self::Open { source, group } => Some(PlaceKey::Open(*source, *group)),
+            Self::Indexed(block) => Some(PlaceKey::Indexed(block.visible.block.serial)),
+            Self::Merged(_) => None,
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum PlaceKey {
+    Open(usize, usize),
+    Indexed(u64),
+}
+
+/// The traces that a sample has chosen.
+struct Chosen {
+    pieces: Vec<Arc<Piece>>,
+    /// In the order of their pieces and rows.
+    traces: Vec<KeptTrace>,
+    is_downsampled: bool,
+    memory: Reservation,
+}
+
 /// One read of traces.
 pub(super) struct Sampler {
     /// The sources that are searched.
@@ -128,20 +154,78 @@ impl Sampler {
 
     /// Reads the sample, from `at_once` pieces at a time. Errors: those of the sources, `Exhausted`.
     pub(super) async fn read(self: Arc<Self>, at_once: usize) -> Result<Spans> {
-        let pieces: Arc<[Piece]> = self.within_bounds(self.pieces().await?).into();
+        let Chosen { pieces, traces, is_downsampled, memory: _memory } =
+            self.clone().choose(at_once).await?;
+        let mut spans = self.load_all(&pieces, traces, at_once).await?;
+        if is_downsampled {
+            spans.set_downsampled();
+        }
+        Ok(spans)
+    }
+
+    /// Reads the traces of several samples, each row group once. Also returns the ids of each sample's
+    /// traces. The samples must have the same sources and columns. Errors: those of the sources,
+    /// `Exhausted`.
+    pub(super) async fn read_together(
+        samplers: Vec<Arc<Self>>,
+        at_once: usize,
+    ) -> Result<(Spans, Vec<Vec<[u8; 16]>>)> {
+        let Some(first) = samplers.first().cloned() else { return Ok(Default::default()) };
+        let mut pieces: Vec<Arc<Piece>> = Vec::new();
+        let mut numbers: BTreeMap<PlaceKey, usize> = BTreeMap::new();
+        let mut traces: Vec<KeptTrace> = Vec::new();
+        let mut ids: Vec<Vec<[u8; 16]>> = Vec::new();
+        let mut memory = Vec::new();
+        for sampler in samplers {
+            let chosen = sampler.choose(at_once).await?;
+            let mut shared_numbers = Vec::new();
+            for piece in chosen.pieces {
+                let own = pieces.len();
+                let key = piece.place.key();
+                shared_numbers.push(key.map_or(own, |key| *numbers.entry(key).or_insert(own)));
+                pieces.push(piece);
+            }
+            ids.push(chosen.traces.iter().map(|trace| trace.id.to_be_bytes()).collect());
+            for mut trace in chosen.traces {
+                if trace.piece != IN_PARTS {
+                    trace.piece = shared_numbers[trace.piece];
+                }
+                traces.push(trace);
+            }
+            memory.push(chosen.memory);
+        }
+        traces.sort_unstable_by_key(|trace| (trace.piece, trace.group, trace.rows.start, trace.id));
+        traces.dedup_by_key(|trace| (trace.piece, trace.id));
+        Ok((first.load_all(&pieces, traces, at_once).await?, ids))
+    }
+
+    /// Searches the pieces, and returns the traces with the lowest ranks.
+    async fn choose(self: Arc<Self>, at_once: usize) -> Result<Chosen> {
+        let pieces = self.within_bounds(self.pieces().await?);
+        let pieces: Vec<Arc<Piece>> = pieces.into_iter().map(Arc::new).collect();
         let rows: u64 = pieces.iter().map(|piece| piece.rows).sum();
         let memory = Reservation::new("sampled trace locations", &self.pool);
         memory.grow(self.spans_max.min(rows as usize) * LowestRanks::BYTES_PER_SPAN)?;
 
         let mut searches = Vec::new();
-        for number in 0..pieces.len() {
-            let (own, pieces) = (self.clone(), pieces.clone());
-            searches.push(spawned(async move { own.search(number, &pieces[number]).await }));
+        for (number, piece) in pieces.iter().enumerate() {
+            let (own, piece) = (self.clone(), piece.clone());
+            searches.push(spawned(async move { own.search(number, &piece).await }));
         }
         stream::iter(searches).buffer_unordered(at_once).try_collect::<()>().await?;
 
-        let (mut traces, is_downsampled) = std::mem::take(&mut *self.kept.lock()).finish();
+        let (traces, is_downsampled) = std::mem::take(&mut *self.kept.lock()).finish();
         self.metrics.traces(traces.len() as u64);
+        Ok(Chosen { pieces, traces, is_downsampled, memory })
+    }
+
+    /// Reads `traces`, which are in the order of their pieces and rows.
+    async fn load_all(
+        self: Arc<Self>,
+        pieces: &[Arc<Piece>],
+        mut traces: Vec<KeptTrace>,
+        at_once: usize,
+    ) -> Result<Spans> {
         let filler = Arc::new(Filler::new(self.metrics.clone(), &self.pool));
         let in_parts = traces.split_off(traces.partition_point(|it| it.piece < IN_PARTS));
         self.list_parts(&in_parts).await?;
@@ -153,8 +237,8 @@ impl Sampler {
         while let Some(number) = traces.last().map(|trace| trace.piece) {
             let of_piece = traces.split_off(traces.partition_point(|trace| trace.piece < number));
             traces.shrink_to(2 * traces.len());
-            let (own, pieces, filler) = (self.clone(), pieces.clone(), filler.clone());
-            loads.push(spawned(async move { own.load(&pieces[number], of_piece, &filler).await }));
+            let (own, piece, filler) = (self.clone(), pieces[number].clone(), filler.clone());
+            loads.push(spawned(async move { own.load(&piece, of_piece, &filler).await }));
         }
         stream::iter(loads).buffer_unordered(at_once).try_collect::<()>().await?;
         let (parts, mut loads) = (std::mem::take(&mut *self.parts.lock()), Vec::new());
@@ -169,9 +253,6 @@ impl Sampler {
         let mut spans = filler.take();
         if let Some(large) = &self.wanted.large {
             large.mark(&mut spans);
-        }
-        if is_downsampled {
-            spans.set_downsampled();
         }
         Ok(spans)
     }
