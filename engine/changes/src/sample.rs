@@ -56,6 +56,27 @@ pub(crate) struct Sample {
     added: HashMap<TraceId, Option<usize>>,
 }
 
+/// The counts of a window, from which its sample is planned.
+struct Counted {
+    counts: Counts,
+    /// The Unix seconds of the window that have spans.
+    times: Range<f64>,
+    /// None if the window is small enough to be read whole.
+    candidates: Option<Vec<Candidate>>,
+}
+
+impl Counted {
+    async fn read(source: &dyn Source, window: Window, spans_max: usize) -> Result<Self> {
+        let (counts, times) = zoom(source, window, spans_max).await?;
+        Ok(Self::new(counts, times, spans_max))
+    }
+
+    fn new(counts: Counts, times: Range<f64>, spans_max: usize) -> Self {
+        let candidates = (counts.spans() > spans_max as f64).then(|| counts.candidates());
+        Self { counts, times, candidates }
+    }
+}
+
 /// Why a trace was read.
 pub(crate) enum Purpose<'a> {
     /// Only its time has selected it.
@@ -77,7 +98,7 @@ impl Sample {
         spans_max: usize,
     ) -> Result<Self> {
         source.release_traces()?;
-        let counted = zoom(source, window, spans_max).await?;
+        let counted = Counted::read(source, window, spans_max).await?;
         // A wider window is read only for a fault.
         let needs_evidence = window.start_seconds < since;
         Self::of_counts(source, counted, window, since, spans_max, needs_evidence).await
@@ -94,13 +115,14 @@ impl Sample {
     ) -> Result<Self> {
         self.spans = Spans::default();
         source.release_traces()?;
-        let counted = (self.counts.clone(), self.times.clone());
+        let counted = Counted::new(self.counts.clone(), self.times.clone(), spans_max);
         Self::of_counts(source, counted, window, since, spans_max, true).await
     }
 
+    /// Works like [`read`](Self::read) for a window that has been counted.
     async fn of_counts(
         source: &dyn Source,
-        (counts, times): (Counts, Range<f64>),
+        Counted { counts, times, candidates }: Counted,
         window: Window,
         since: u32,
         spans_max: usize,
@@ -120,18 +142,15 @@ impl Sample {
         if total == 0.0 {
             return Ok(sample);
         }
-        let mut candidates = None;
-        let selection = if total <= spans_max as f64 {
-            let all = window.start_unix_nano()..window.end_unix_nano() + 1;
-            sample.slices.push(all.clone());
-            Selection::Window(all)
-        } else {
-            let found = sample.counts.candidates();
+        let selection = if let Some(found) = &candidates {
             let most = if found.is_empty() { QUIET_SPANS_MAX } else { usize::MAX };
-            candidates = Some(found);
             sample.share = (spans_max as f64 / 2.0).min(most as f64) / total;
             sample.slices = slices(&sample.times, sample.affordable(SLICES), sample.share);
             Selection::Slices(sample.slices.clone())
+        } else {
+            let all = window.start_unix_nano()..window.end_unix_nano() + 1;
+            sample.slices.push(all.clone());
+            Selection::Window(all)
         };
         let is_quiet = !needs_evidence
             && candidates.as_ref().is_some_and(|it| it.is_empty() || !source.expects_changes());

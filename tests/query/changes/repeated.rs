@@ -1,4 +1,4 @@
-//! Consecutive evaluations of a rule, compared with the same analyses through the API.
+//! Consecutive analyses of pages and rules, compared with those of an engine that has cached nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,23 +46,30 @@ fn spans_of(minute: u64, count: u64) -> SpanSet {
     builder.snapshot()
 }
 
-/// Analyses 15 minutes, which touch 16 steps. Returns the row groups that a rule need not read.
-fn saved_row_groups(engine: &Engine, first_minute: u64) -> u64 {
-    let (tenant, start_seconds) =
-        (TenantId::single(), (FIRST_SECOND + 60 * first_minute + 30) as u32);
-    let window = Window { start_seconds, end_seconds: start_seconds + 900 };
-    let analyse = || wait(engine.changes_over(engine, &tenant, window)).unwrap();
-    let (found, of_rule) = std::thread::scope(|scope| {
-        let rule = scope.spawn(|| {
-            mark_thread_of_rules();
-            analyse()
+/// Returns a window of 15 minutes, which touch 16 steps.
+fn window_from(first_minute: u64) -> Window {
+    let start_seconds = (FIRST_SECOND + 60 * first_minute + 30) as u32;
+    Window { start_seconds, end_seconds: start_seconds + 900 }
+}
+
+/// Returns the row groups that `engine` need not read, but a `fresh` one must.
+fn saved_row_groups(engine: &Engine, fresh: &Engine, first_minute: u64, as_rule: bool) -> u64 {
+    let tenant = TenantId::single();
+    let window = window_from(first_minute);
+    let analyse = |engine: &Engine| wait(engine.changes_over(engine, &tenant, window)).unwrap();
+    let (found, read) = std::thread::scope(|scope| {
+        let analysis = scope.spawn(|| {
+            if as_rule {
+                mark_thread_of_rules();
+            }
+            analyse(engine)
         });
-        rule.join().unwrap()
+        analysis.join().unwrap()
     });
-    let (expected, of_api) = analyse();
+    let (expected, read_afresh) = analyse(fresh);
     assert_eq!(found, expected);
     assert_eq!(found.incidents[0].evidence[0].condition, r#"span.zone = "b""#);
-    of_api.row_groups.saturating_sub(of_rule.row_groups)
+    read_afresh.row_groups.saturating_sub(read.row_groups)
 }
 
 fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
@@ -77,28 +84,29 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
             ColumnPolicy::BLOCK,
         ));
     };
-    let engine = wait(async {
-        Engine::new(
-            store,
-            indexer.catalog.clone(),
-            Arc::new(NoLiveSpans),
-            EngineSettings::default(),
-        )
-    });
+    let new_engine = || {
+        let (store, catalog) = (store.clone(), indexer.catalog.clone());
+        wait(async {
+            Engine::new(store, catalog, Arc::new(NoLiveSpans), EngineSettings::default())
+        })
+    };
+    let engine = new_engine();
+    let saved = |minute, as_rule| saved_row_groups(&engine, &new_engine(), minute, as_rule);
     (0..16).for_each(|minute| write(minute, spans_per_minute));
-    assert_eq!(saved_row_groups(&engine, 0), 0);
+    assert_eq!(saved(0, false), 0);
 
-    // A new row group is read for its number of spans, and then for its operations.
+    // A row group is read for its number of spans, and then for its operations. Here a rule uses what
+    // a page has counted, and then the page what the rule has.
     (16..18).for_each(|minute| write(minute, spans_per_minute));
-    assert_eq!(saved_row_groups(&engine, 2), 16 - 2 * 2);
+    assert_eq!(saved(2, true), 2 * (16 - 2));
 
     write(5, 1);
-    assert_eq!(saved_row_groups(&engine, 2), 17 - 3, "a late span invalidates only its minute");
+    assert_eq!(saved(2, false), 2 * 17 - 3, "a late span invalidates only its minute");
 
     if !ends_with_deletion {
         wait(indexer.run_indexing(&tenant));
         write(7, 1);
-        saved_row_groups(&engine, 2);
+        saved(2, true);
         return;
     }
 
@@ -113,11 +121,11 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     };
     indexer.catalog.set_deletion(&tenant, Arc::new(deletion));
     write(13, 1);
-    assert_eq!(saved_row_groups(&engine, 2), 0, "a deletion invalidates all minutes");
+    assert!(saved(2, true) < 18, "after a deletion, all minutes are counted by operation again");
 }
 
 #[test]
-fn a_rule_counts_only_the_minutes_that_have_changed() {
+fn pages_and_rules_count_only_the_minutes_that_have_changed() {
     evaluate_repeatedly(100 * u64::from(scale()), false);
 }
 

@@ -1,146 +1,194 @@
-//! Counts spans per step, operation, status and size of duration.
+//! Counts spans per step of time, operation, status and size of duration.
 //!
-//! Before its window, an analysis needs only a baseline. For a busy tenant, each step of it is counted
-//! once and then cached, so a rule does not read the same six hours in every evaluation. Spans that
-//! arrive later are missing from such a step. The counts of the window itself are always current.
+//! Counting by operation is expensive, and consecutive analyses have nearly the same steps. So each read
+//! begins with a cheap query for the total number of spans per step. A step whose total is that of its
+//! cache entry is taken from the [cache](super::cache). Only the others are counted: the newest steps,
+//! and those that have gained late spans.
+//!
+//! A table has a bounded number of operations. Beyond it, the services with the most span names are
+//! *folded*: counted as a whole, without names.
 //!
 //! | module | job |
 //! |---|---|
 //! | `table` | the counts, with a bounded number of operations |
-//! | `unindexed` | counts head blocks, unindexed blocks and merged traces, in one scan |
-//! | `indexed` | counts indexed blocks, with metrics queries that rollups answer |
-//! | `sliding` | counts only the changed steps of a rule's window |
+//! | `scanned` | counts rows: those of unindexed spans, and of a few indexed blocks |
+//! | `indexed` | counts many indexed blocks, with metrics queries that rollups answer |
 
 mod indexed;
-mod sliding;
+mod scanned;
 mod table;
-mod unindexed;
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use skein_base::{
     error::Result,
     time::{Window, intervals::Intervals},
 };
 use skein_changes::{CountSeries, Steps};
-use skein_series::cache::PartialCache;
+use skein_query::MetricsRequest;
 
 use self::table::CountTable;
-use super::{Analysis, rule_cache::RuleCache};
+use super::{Analysis, cache::AnalysisCache};
+use crate::run_metrics::metrics_over;
 
-/// A tenant is busy if the window has this many spans per second.
-const BUSY_RATE_MIN: u64 = 1000;
-/// Spans may still arrive for a step that ends less than this before the end of the window.
-const LATE_SECONDS: u32 = 600;
-/// With too many operations, rollups may be missing. The baseline is then counted in parts of this
-/// many steps, so that the next analysis continues where one has timed out.
-const STEPS_AT_ONCE: usize = 12;
+/// Row groups with late spans are read for each run of steps, so more runs are counted as one.
+const RUNS_MAX: usize = 3;
+/// A run of up to this many steps has the memory to count more operations apart.
+const SHORT_RUN_STEPS: usize = 8;
+/// A tenant with folded services may have no rollups, and hours of its spans may outlast a query's
+/// timeout. Above this many spans, each run is cut into parts. The next analysis then continues with
+/// the parts that are not in the cache yet.
+const UNDIVIDED_SPANS_MAX: u64 = 20_000_000;
+const PART_STEPS: usize = 12;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The counts of one analysis. Its first read must be that of the window.
 pub(super) struct Counter {
     window: Window,
-    traffic: OnceLock<Traffic>,
-}
-
-/// The volume and folded services of the analysed window, which later counts reuse.
-#[derive(Clone, Default)]
-struct Traffic {
-    is_busy: bool,
-    folded_services: Vec<Arc<str>>,
+    /// The services that the window has folded. All later reads fold them too, so that their counts can
+    /// be compared with those of the window.
+    folded: OnceLock<Vec<Arc<str>>>,
 }
 
 impl Counter {
     pub(super) fn new(window: Window) -> Self {
-        Self { window, traffic: OnceLock::new() }
+        Self { window, folded: OnceLock::new() }
     }
 
-    /// Returns the counts of `steps`. If there are too many operations, the services with most of them
-    /// are counted as a whole. Errors: those of the sources, `Exhausted`.
+    /// Returns the counts of `steps`. Errors: those of the sources, `Exhausted`.
     pub(super) async fn read(&self, analysis: &Analysis, steps: Steps) -> Result<Vec<CountSeries>> {
         if steps.len == 0 {
             return Ok(Vec::new());
         }
-        let Traffic { is_busy, folded_services } = self.traffic.get().cloned().unwrap_or_default();
-        let cache = analysis.sources.resolver().result_cache();
-        let cache = cache.and_then(|it| it.downcast_ref::<PartialCache>());
-        let table = match (cache, RuleCache::of(analysis)) {
-            (_, Some(cache)) if self.traffic.get().is_none() && sliding::fits(steps) => {
-                sliding::count(analysis, steps, &cache).await?
-            }
-            (Some(cache), _) if is_busy => {
-                self.count_cached(analysis, steps, &folded_services, cache).await?
-            }
-            _ => count(analysis, steps, &folded_services).await?,
+        let read = Read {
+            analysis,
+            steps,
+            totals: totals(analysis, steps).await?,
+            folded: self.folded.get().map_or(&[][..], Vec::as_slice),
+            cache: AnalysisCache::of(&analysis.sources, self.window),
         };
-        self.traffic.get_or_init(|| Traffic {
-            is_busy: !table.is_degraded
-                && table.spans()
-                    >= BUSY_RATE_MIN * u64::from(steps.step_seconds) * steps.len as u64,
-            folded_services: table.folded_services(),
-        });
+        let table = read.table().await?;
+        self.folded.get_or_init(|| table.folded_services());
         table.into_series(steps.len, &analysis.memory)
     }
+}
 
-    async fn count_cached(
-        &self,
-        analysis: &Analysis,
-        steps: Steps,
-        folded: &[Arc<str>],
-        cache: &PartialCache,
-    ) -> Result<CountTable> {
-        let Steps { start_seconds, step_seconds, len } = steps;
-        let until =
-            self.window.start_seconds.min(self.window.end_seconds.saturating_sub(LATE_SECONDS));
-        let start_of = |step: usize| start_seconds + step as u32 * step_seconds;
-        let (tenant, deletions) = (analysis.sources.tenant(), analysis.sources.deletions());
-        // A longer window may fold services that a rule still counts by name.
-        let has_names = folded.is_empty();
-        let key = |step: usize| {
-            (start_of(step).saturating_add(step_seconds) <= until).then(|| {
-                format!("{tenant} {deletions:?} {} {step_seconds} {has_names}", start_of(step))
-            })
-        };
-        let (mut table, mut missing) = (CountTable::new(folded, &analysis.memory), Vec::new());
-        for step in 0..len {
-            match key(step).and_then(|key| cache.baseline(&key)) {
-                Some(bytes) => table.add_encoded(step, &bytes)?,
-                None => missing.push(step),
+/// One read of counts.
+struct Read<'a> {
+    analysis: &'a Analysis,
+    steps: Steps,
+    /// The number of spans in each step.
+    totals: Vec<u64>,
+    /// The services that are folded from the start.
+    folded: &'a [Arc<str>],
+    cache: Option<AnalysisCache<'a>>,
+}
+
+impl Read<'_> {
+    async fn table(&self) -> Result<CountTable> {
+        let mut cached = Vec::new();
+        let mut changed = Vec::new();
+        for step in (0..self.steps.len).filter(|&step| self.totals[step] > 0) {
+            match self.cached_counts(step) {
+                Some(counts) => cached.push((step, counts)),
+                None => changed.push(step),
             }
         }
-        let at_once = if has_names { len } else { STEPS_AT_ONCE };
-        let runs = missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(at_once));
-        let parts: Vec<(usize, usize)> = runs.map(|part| (part[0], part.len())).collect();
-        for (first, len) in parts {
-            let part = Steps { start_seconds: start_of(first), step_seconds, len };
-            let counted = count(analysis, part, folded).await?;
-            for step in first..first + len {
-                let bytes = counted.encode(step - first);
-                table.add_encoded(step, &bytes)?;
-                // An empty step costs little, and an import may still fill it.
-                if let Some(key) = key(step).filter(|_| !bytes.is_empty() && !counted.is_degraded) {
-                    cache.put_baseline(&key, bytes.into());
-                }
+        let is_refresh = !cached.is_empty();
+        let runs = self.runs(&changed, is_refresh);
+
+        let mut table = CountTable::new(self.folded, &self.analysis.memory);
+        for (step, counts) in cached {
+            if !runs.iter().any(|run| run.contains(&step)) {
+                table.add_encoded(step, &counts)?;
+            }
+        }
+        for run in runs {
+            let counted = self.count(run.clone(), is_refresh).await?;
+            self.keep(run.clone(), &counted);
+            if run.len() == self.steps.len {
+                table = counted;
+                break;
+            }
+            table.is_degraded |= counted.is_degraded;
+            for (at, step) in run.enumerate() {
+                table.add_encoded(step, &counted.encode(at))?;
             }
         }
         table.limit_operations();
         Ok(table)
     }
+
+    fn cached_counts(&self, step: usize) -> Option<Vec<u8>> {
+        let cache = self.cache.as_ref()?;
+        cache.counts(&cache.slot(self.steps, step, self.totals[step], !self.folded.is_empty()))
+    }
+
+    /// Puts the steps of `run` into the cache, unless lack of memory has cost them their names.
+    fn keep(&self, run: Range<usize>, counted: &CountTable) {
+        let Some(cache) = self.cache.as_ref().filter(|_| !counted.is_degraded) else { return };
+        let has_all_names = counted.folded_services().is_empty();
+        for (at, step) in run.enumerate().filter(|&(_, step)| self.totals[step] > 0) {
+            let slot = cache.slot(self.steps, step, self.totals[step], !self.folded.is_empty());
+            cache.put_counts(&slot, &counted.encode(at), has_all_names);
+        }
+    }
+
+    /// Returns the ranges of steps to count, which cover the ascending steps `changed`.
+    fn runs(&self, changed: &[usize], is_refresh: bool) -> Vec<Range<usize>> {
+        let hull = |steps: &[usize]| steps[0]..steps[steps.len() - 1] + 1;
+        let is_next = |one: &usize, other: &usize| one + 1 == *other;
+        let spans: u64 = changed.iter().map(|&step| self.totals[step]).sum();
+        if changed.is_empty() {
+            Vec::new()
+        } else if !self.folded.is_empty() && spans > UNDIVIDED_SPANS_MAX {
+            changed.chunk_by(is_next).flat_map(|run| run.chunks(PART_STEPS)).map(hull).collect()
+        } else if !is_refresh {
+            std::iter::once(0..self.steps.len).collect()
+        } else if changed.chunk_by(is_next).count() > RUNS_MAX {
+            vec![hull(changed)]
+        } else {
+            changed.chunk_by(is_next).map(hull).collect()
+        }
+    }
+
+    /// Counts all sources in the steps of `run`. The first step of the table is that of the run.
+    async fn count(&self, run: Range<usize>, is_refresh: bool) -> Result<CountTable> {
+        let mut table = CountTable::new(self.folded, &self.analysis.memory);
+        if is_refresh && run.len() <= SHORT_RUN_STEPS {
+            table.defer_folding();
+        }
+        let start_seconds = self.steps.start_seconds + run.start as u32 * self.steps.step_seconds;
+        let intervals = intervals_of(Steps { start_seconds, len: run.len(), ..self.steps })?;
+        let spans: u64 = self.totals[run].iter().sum();
+
+        scanned::count_unindexed(self.analysis, intervals, &mut table).await?;
+        let is_counted =
+            scanned::count_few_indexed(self.analysis, intervals, spans, &mut table).await?;
+        table.limit_operations();
+        if !is_counted {
+            Box::pin(indexed::count(self.analysis, intervals, &mut table)).await?;
+        }
+        Ok(table)
+    }
 }
 
-/// Counts all sources. The `folded` services are counted as a whole.
-async fn count(analysis: &Analysis, steps: Steps, folded: &[Arc<str>]) -> Result<CountTable> {
-    let mut table = CountTable::new(folded, &analysis.memory);
-    count_into(analysis, steps, &mut table).await?;
-    Ok(table)
-}
-
-async fn count_into(analysis: &Analysis, steps: Steps, table: &mut CountTable) -> Result<()> {
-    let intervals = intervals_of(steps)?;
-    unindexed::count(analysis, intervals, table).await?;
-    table.limit_operations();
-    Box::pin(indexed::count(analysis, intervals, table)).await
+/// Returns the number of spans in each step.
+async fn totals(analysis: &Analysis, steps: Steps) -> Result<Vec<u64>> {
+    let Analysis { context, partitions, metrics, .. } = analysis;
+    let request = MetricsRequest::new("{ } | count_over_time()", intervals_of(steps)?);
+    let sources = analysis.unmerged().await?.clone();
+    let found = Box::pin(metrics_over(sources, &request, None, *partitions, context)).await?;
+    metrics.add(&found.stats);
+    let mut totals = vec![0; steps.len];
+    for series in &found.series {
+        totals.iter_mut().zip(&series.values).for_each(|(total, &spans)| *total += spans as u64);
+    }
+    Ok(totals)
 }
 
 fn intervals_of(steps: Steps) -> Result<Intervals> {

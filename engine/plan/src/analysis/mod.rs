@@ -11,7 +11,7 @@
 //! | file | owns |
 //! |---|---|
 //! | `counts` | spans per step of time and operation |
-//! | `rule_cache` | what one evaluation of a rule leaves for the next |
+//! | `cache` | what one analysis leaves for the next |
 //! | `wanted` | which traces a read asks for, and finding them in a row group |
 //! | `sample` | which blocks and row groups are read, so that the cost has a bound |
 //! | `lowest_ranks` | which of the found traces are kept |
@@ -19,11 +19,11 @@
 //! | `fill`, `attribute_columns` | turn the rows of these traces into the analysis' own table |
 
 mod attribute_columns;
+mod cache;
 mod counts;
 mod fill;
 mod large_columns;
 mod lowest_ranks;
-mod rule_cache;
 mod sample;
 mod wanted;
 
@@ -41,13 +41,13 @@ use skein_source::{indexed::ALL_SECONDS, set::SourceSet, stats::ScanMetrics};
 use tokio::sync::OnceCell;
 
 use self::{
+    cache::AnalysisCache,
     counts::Counter,
     large_columns::LargeColumns,
-    rule_cache::RuleCache,
     sample::Sampler,
     wanted::{Timing, Wanted, search},
 };
-use crate::memory::{is_thread_of_rules, pool_of};
+use crate::memory::pool_of;
 
 /// The most spans on each side of a comparison.
 const COMPARED_SPANS_MAX: usize = 60_000;
@@ -131,7 +131,6 @@ pub struct Analysis {
     /// The memory of all counts so far. The analysis may keep them to its end.
     memory: Reservation,
     sample_memory: Reservation,
-    is_of_rule: bool,
 }
 
 impl Analysis {
@@ -152,7 +151,6 @@ impl Analysis {
             metrics,
             memory,
             sample_memory,
-            is_of_rule: is_thread_of_rules(),
         }
     }
 
@@ -272,6 +270,10 @@ impl Reads<'_> {
         self.extended.get().unwrap_or(&self.recent)
     }
 
+    fn cache(&self) -> Option<AnalysisCache<'_>> {
+        AnalysisCache::of(&self.recent.analysis.sources, self.window)
+    }
+
     fn wanted(&self, selection: &Selection) -> Result<Wanted> {
         // The sources have some spans beyond the reach, but which ones depends on their blocks.
         let overlap = |nanos: &std::ops::Range<u64>| {
@@ -316,12 +318,12 @@ impl Source for Reads<'_> {
     }
 
     fn expects_changes(&self) -> bool {
-        RuleCache::of(&self.recent.analysis).is_none_or(|cache| !cache.was_quiet(self.window))
+        self.cache().is_some_and(|cache| cache.had_changes())
     }
 
     fn note_outcome(&self, has_changes: bool) {
-        if let Some(cache) = RuleCache::of(&self.recent.analysis) {
-            cache.put_outcome(self.window, has_changes);
+        if let Some(cache) = self.cache() {
+            cache.put_outcome(has_changes);
         }
     }
 

@@ -139,11 +139,6 @@ impl CountTable {
         self.services.keys().filter(|it| self.is_folded(it)).cloned().collect()
     }
 
-    pub(super) fn spans(&self) -> u64 {
-        let operations = self.services.values().flat_map(Service::operations);
-        operations.flat_map(|(_, cells)| &cells.0).map(|it| it.1).sum()
-    }
-
     /// Doubles the limit for a part of a window. Otherwise each part would fold other services near the
     /// limit, and the window would lose the names of all of them.
     pub(super) fn defer_folding(&mut self) {

@@ -1,4 +1,4 @@
-//! Counts the spans that no index segment has. A metrics query would build the labels of thousands of
+//! Counts spans by reading their rows. A metrics query would build the labels of thousands of
 //! series for each row group, and evict the series of dashboards from the cache.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use skein_series::{
 };
 use skein_source::{
     SourceRef,
-    indexed::seconds_of,
+    indexed::{Required, seconds_of},
     set::{ScanUnit, SourceSet, scan_units},
     stats::ScanMetrics,
 };
@@ -34,8 +34,40 @@ const CODE_BITS: u32 = 24;
 /// The memory of a span while it is counted: its key, three codes and its bucket.
 const SPAN_BYTES: usize = 28;
 
+/// Up to these limits, scanning indexed blocks costs about as much as the metrics queries do with
+/// rollups, and far less than they do for a tenant that has too many operations for rollups.
+const SCANNED_SPANS_MAX: u64 = 2_000_000;
+const SCANNED_BLOCKS_MAX: usize = 32;
+
+/// If the indexed blocks of `intervals` are few and small, adds their spans and returns true. `spans` is
+/// the number of all spans in `intervals`. Errors: those of the sources, `Exhausted`.
+pub(super) async fn count_few_indexed(
+    analysis: &Analysis,
+    intervals: Intervals,
+    spans: u64,
+    table: &mut CountTable,
+) -> Result<bool> {
+    let sources = analysis.unmerged().await?;
+    let Some(part) = sources.indexed() else { return Ok(true) };
+    if spans > SCANNED_SPANS_MAX {
+        return Ok(false);
+    }
+    let seconds = seconds_of(Some(intervals.window()));
+    let mut segments = part.segments.clone();
+    segments.retain(|segment| segment.times.overlaps(&seconds));
+    let mut blocks = sources.blocks_of(&segments, seconds.clone(), &Required::default()).await?;
+    blocks.retain(|block| block.visible.block.times.overlaps(&seconds));
+    // Downsampling has dropped spans that the rollups still count.
+    let is_downsampled = sources.last_downsampled_second(&seconds).is_some();
+    if blocks.len() > SCANNED_BLOCKS_MAX || is_downsampled {
+        return Ok(false);
+    }
+    count_open(analysis, &sources.scan_batch(blocks, 0).await?, intervals, table).await?;
+    Ok(true)
+}
+
 /// Adds the unindexed spans that start in `intervals`. Errors: those of the sources, `Exhausted`.
-pub(super) async fn count(
+pub(super) async fn count_unindexed(
     analysis: &Analysis,
     intervals: Intervals,
     table: &mut CountTable,
