@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use skein_base::{clock::format_rfc3339, error::Error};
 use skein_changes::{Changes, Differences, Incident};
 use skein_spans::TraceId;
+use skein_traceql::Static;
 
 use super::{
     api::{Api, get, whole},
@@ -199,6 +200,22 @@ async fn of_changes(
     let mut params = vec![("start", window[0].as_str()), ("end", window[1].as_str())];
     params.extend(service.as_deref().map(|service| ("service", service)));
     let changes: Changes = api.json(get("/api/changes", &params)?).await?;
+    // A mistyped name has no incidents either, which must not read as an all-clear.
+    if let Some(service) = service.as_deref()
+        && changes.spans > 0
+        && changes.incidents.is_empty()
+        && changes.related.is_empty()
+    {
+        let query = format!("{{ resource.service.name = {} }}", Static::String(service.into()));
+        let question = Question { query, window: window.clone() };
+        let reasons = advice(api, get("/api/advice", &question.params())?).await;
+        if !reasons.is_empty() {
+            let reasons = reasons.join("; ");
+            return Err(format!(
+                "the service {service:?} has no spans in this time range: {reasons}"
+            ));
+        }
+    }
     let text = fitting(
         INCIDENTS_MAX,
         |size| size - 1,

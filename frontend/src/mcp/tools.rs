@@ -3,7 +3,7 @@
 use axum::{body::Body, http::Request};
 use rmcp::model::{JsonObject, Tool, ToolAnnotations};
 use serde_json::{Value as Json, json};
-use skein_base::{clock::parse_rfc3339, error::ErrorKind};
+use skein_base::error::ErrorKind;
 use skein_spans::TraceId;
 use skein_traceql::QueryBody;
 
@@ -12,7 +12,7 @@ use super::{
     documents::{CONFIG_TOOL, TRACEQL_TOOL, names_of, text_of},
     pages::{CHARS_DEFAULT, List, Page},
 };
-use crate::diff::DiffFormat;
+use crate::{diff::DiffFormat, window::read_time};
 
 const DIFF: &str = "traces-diff";
 
@@ -114,7 +114,7 @@ const fn integer(name: &'static str, description: &'static str) -> Argument {
 }
 
 const START: Argument =
-    optional("start", "Start time, RFC 3339; defaults to an hour before the end");
+    optional("start", "RFC 3339, or an age such as 15m; defaults to an hour before the end");
 const END: Argument = optional("end", "End time, RFC 3339; defaults to now");
 const LIMIT: Argument = integer("limit", "Most items; defaults to as many as fit");
 const OFFSET: Argument =
@@ -327,11 +327,14 @@ pub(super) const TOOLS: [ToolSpec; 13] = [
 ];
 
 /// The arguments of a tool call. Each error message tells what to change.
-struct Given<'a>(&'a JsonObject);
+struct Given<'a> {
+    arguments: &'a JsonObject,
+    now_unix_nano: u64,
+}
 
 impl<'a> Given<'a> {
     fn get(&self, name: &str) -> Option<&'a str> {
-        self.0.get(name).and_then(Json::as_str).filter(|text| !text.trim().is_empty())
+        self.arguments.get(name).and_then(Json::as_str).filter(|text| !text.trim().is_empty())
     }
 
     fn required(&self, name: &str) -> Result<&'a str, String> {
@@ -339,7 +342,8 @@ impl<'a> Given<'a> {
     }
 
     fn integer(&self, name: &str) -> Result<Option<usize>, String> {
-        let number = self.0.get(name).and_then(Json::as_f64).map(|number| number.to_string());
+        let number =
+            self.arguments.get(name).and_then(Json::as_f64).map(|number| number.to_string());
         let text = number.as_deref().or(self.get(name));
         let parsed = text.map(|text| text.trim().parse::<u32>().map(|it| it as usize)).transpose();
         parsed.map_err(|_| format!("argument {name} must be an integer from 0 to {}", u32::MAX))
@@ -356,19 +360,13 @@ impl<'a> Given<'a> {
 
     /// Returns a time in Unix nanoseconds.
     fn time(&self, name: &str, shown: &str) -> Result<Option<u64>, String> {
-        let parse = |text: &str| {
-            parse_rfc3339(text).ok_or_else(|| {
-                format!(
-                    "invalid {shown} time: {text:?} is not RFC 3339, such as 2026-01-31T12:00:00Z"
-                )
-            })
-        };
-        self.get(name).map(parse).transpose()
+        let parse = |text: &str| read_time(&format!("{shown} time"), text, self.now_unix_nano);
+        self.get(name).map(parse).transpose().map_err(|error| error.to_string())
     }
 
     /// Returns the time window in Unix nanoseconds.
-    fn window(&self, now_unix_nano: u64) -> Result<(u64, u64), String> {
-        let end = self.time("end", "end")?.unwrap_or(now_unix_nano);
+    fn window(&self) -> Result<(u64, u64), String> {
+        let end = self.time("end", "end")?.unwrap_or(self.now_unix_nano);
         let start = self.time("start", "start")?.unwrap_or(end.saturating_sub(WINDOW_NANOS));
         if start < end {
             Ok((start, end))
@@ -378,8 +376,8 @@ impl<'a> Given<'a> {
     }
 
     /// Returns the time window in whole Unix seconds.
-    fn seconds(&self, now_unix_nano: u64) -> Result<[String; 2], String> {
-        let (start, end) = self.window(now_unix_nano)?;
+    fn seconds(&self) -> Result<[String; 2], String> {
+        let (start, end) = self.window()?;
         Ok([start / NANOS_PER_SECOND, end.div_ceil(NANOS_PER_SECOND)].map(|time| time.to_string()))
     }
 
@@ -394,9 +392,9 @@ impl<'a> Given<'a> {
         }
     }
 
-    fn question(&self, now_unix_nano: u64) -> Result<Question, String> {
+    fn question(&self) -> Result<Question, String> {
         let query = self.required("query")?.to_owned();
-        Ok(Question { query, window: self.seconds(now_unix_nano)? })
+        Ok(Question { query, window: self.seconds()? })
     }
 }
 
@@ -446,14 +444,14 @@ impl ToolSpec {
     /// Converts a call with `arguments` to a request. Errors: a text for the model, which tells how
     /// to fix the call.
     pub(super) fn call(&self, arguments: &JsonObject, now_unix_nano: u64) -> Result<Call, String> {
-        self.check(arguments)?;
-        let given = Given(arguments);
+        let given = Given { arguments, now_unix_nano };
+        self.check(&given)?;
         let page = given.page()?;
         let paged = |list, request| Ok(Call::Request(Box::new(request), list, page));
         match self.action {
             Action::Search => {
                 self.check_query(given.required("query")?)?;
-                let question = given.question(now_unix_nano)?;
+                let question = given.question()?;
                 let mut params = question.params().to_vec();
                 let limit = page.limit.or((page.offset > 0).then_some(TRACES_DEFAULT));
                 let limit = limit.map(|limit| (page.offset + limit).to_string());
@@ -461,19 +459,19 @@ impl ToolSpec {
                 paged(List::Traces, get("/api/search", &params)?)
             }
             Action::Changes => Ok(Call::Changes {
-                window: given.seconds(now_unix_nano)?,
+                window: given.seconds()?,
                 service: given.get("service").map(str::to_owned),
             }),
             Action::Differences => {
                 self.check_query(given.required("query")?)?;
                 let against = given.get("against").map(str::to_owned);
-                Ok(Call::Differences { question: given.question(now_unix_nano)?, against })
+                Ok(Call::Differences { question: given.question()?, against })
             }
             Action::TraceText => trace_id(&given, "trace_id").map(Call::Trace),
             Action::Sql => Ok(Call::Sql(given.required("query")?.to_owned())),
             Action::MetricsInstant | Action::MetricsRange => {
                 self.check_query(given.required("query")?)?;
-                let (start, end) = given.window(now_unix_nano)?;
+                let (start, end) = given.window()?;
                 let step =
                     given.get("step").map_or_else(|| default_step(end - start), str::to_owned);
                 let question = Question {
@@ -518,8 +516,8 @@ impl ToolSpec {
         }
     }
 
-    fn check(&self, arguments: &JsonObject) -> Result<(), String> {
-        for (name, value) in arguments {
+    fn check(&self, given: &Given<'_>) -> Result<(), String> {
+        for (name, value) in given.arguments {
             let Some(argument) = self.arguments.iter().find(|argument| argument.name == name)
             else {
                 let known: Vec<&str> =
@@ -539,7 +537,7 @@ impl ToolSpec {
         match self
             .arguments
             .iter()
-            .find(|argument| argument.required && Given(arguments).get(argument.name).is_none())
+            .find(|argument| argument.required && given.get(argument.name).is_none())
         {
             Some(missing) => {
                 Err(format!("argument {} is required: {}", missing.name, missing.description))
@@ -672,6 +670,8 @@ mod tests {
         );
         let window = json!({ "query": "{}", "start": "2023-11-14T22:00:00Z", "end": "2023-11-14T23:13:20+01:00" });
         check(SEARCH, window, "GET /api/search?q=%7B%7D&start=1699999200&end=1700000000");
+        let ages = json!({ "query": "{}", "start": "2h", "end": "1h" });
+        check(SEARCH, ages, "GET /api/search?q=%7B%7D&start=1699992800&end=1699996401");
         check(
             SEARCH,
             json!({ "query": "{}", "end": "2023-11-14T22:00:00Z", "start": null }),
@@ -733,9 +733,9 @@ mod tests {
         refused(
             SEARCH,
             json!({ "query": "{}", "start": "yesterday" }),
-            "invalid start time: \"yesterday\" is not RFC 3339",
+            "invalid start time: \"yesterday\" is not a valid time",
         );
-        refused(SEARCH, json!({ "query": "{}", "end": "1700000000" }), "invalid end time: ");
+        refused(SEARCH, json!({ "query": "{}", "end": "soon" }), "invalid end time: ");
         let reversed = json!({ "query": "{}", "start": "2023-11-14T22:00:00Z", "end": "2023-11-14T21:00:00Z" });
         refused(SEARCH, reversed, "start must be before end");
         refused(

@@ -52,6 +52,10 @@ fn three_tools_lead_from_an_incident_to_its_cause() {
 
     let of_orders = call(&shop, TENANT, "get-changes", in_window(json!({ "service": "orders" })));
     assert!(of_orders.unwrap().contains("originate elsewhere:\n\n1. payments"));
+    let mistyped = call(&shop, TENANT, "get-changes", in_window(json!({ "service": "ordres" })));
+    assert!(mistyped.as_ref().is_err_and(|text| text.contains("orders")), "{mistyped:?}");
+    let recent = call(&shop, TENANT, "get-changes", json!({ "start": "1h" }));
+    assert!(recent.is_ok(), "{recent:?}");
     let foreign = call(&shop, "other", "explain-trace", json!({ "trace_id": id }));
     assert!(foreign.unwrap_err().starts_with("no such trace"));
     let count = json!({ "query": "SELECT count(*) AS spans FROM spans" });
