@@ -23,6 +23,7 @@
 //! | `sql_types` | an attribute with values of several types is the same live, flushed and indexed |
 //! | `streaming` | parts of answers over gRPC, also to a Python client made from the project's own `.proto` |
 //! | `strict_reader` | every JSON and protobuf answer holds only what released versions of Tempo send, and all that Grafana reads without asking |
+//! | `text_search` | `contains()` finds a text in every string of a span, and says where |
 //! | `truth` | every figure of the truth files of `data/`, over each transport, live, flushed and restarted |
 //! | `warnings` | an answer that lacks data says so over HTTP, gRPC, MCP and Jaeger's API, in Grafana and on the command line |
 
@@ -49,5 +50,6 @@ pub mod sql_truth;
 pub mod sql_types;
 pub mod streaming;
 pub mod strict_reader;
+pub mod text_search;
 pub mod truth;
 pub mod warnings;
