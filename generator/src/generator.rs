@@ -25,7 +25,6 @@ use skein_base::{
     tenant::{SINGLE_TENANT, TenantId},
 };
 use skein_net::tenant::TENANT_HEADER;
-use skein_proto::remote_write_v2::Request;
 use skein_spans::payload::Payload;
 use tokio::{
     runtime::Handle,
@@ -291,8 +290,8 @@ fn enqueue(
         return Ok(());
     };
     let mut lost = None;
-    let mut done = |request: Request, samples: usize| {
-        let body = match compressed(&request) {
+    let mut done = |request: &[u8], samples: usize| {
+        let body = match compressed(request) {
             Ok(body) => body,
             Err(error) => {
                 lost = Some(error);

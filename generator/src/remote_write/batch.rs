@@ -1,13 +1,11 @@
-//! Series as requests of remote write 2.0.
+//! Encodes series as requests of remote write 2.0. A collection has hundreds of thousands of series,
+//! so each is written into the bytes of its request, without a message of its own.
 
-use std::sync::Arc;
+use prost::encoding::{message, uint32};
+use skein_proto::remote_write_v2::{BucketSpan, Exemplar, Histogram, Metadata, MetricType, Sample};
+use skein_spans::{otlp::wire::write_bytes_field, pool::Pool};
 
-use hashbrown::HashMap;
-use skein_proto::remote_write_v2::{
-    BucketSpan, Exemplar, Histogram, Metadata, MetricType, Request, Sample, TimeSeries,
-};
-
-use super::messages::STALE;
+use super::messages::{STALE, field};
 use crate::{
     labels::Label,
     series::{
@@ -21,138 +19,166 @@ pub struct BatchWriter<'a> {
     now_unix_milli: i64,
     trace_id_label: &'a str,
     samples_max: usize,
-    request: Request,
-    symbols: HashMap<Arc<str>, u32, foldhash::fast::FixedState>,
+    /// The texts of the current request, its encoded series, and their number of samples.
+    symbols: Pool,
+    timeseries: Vec<u8>,
     samples: usize,
-    /// The labels of the last series, and the places of their texts in `request.symbols`. The next
-    /// series often has the same labels.
-    last_labels: (*const Label, Vec<u32>),
-    done: &'a mut dyn FnMut(Request, usize),
+    /// The labels of the last series. The next series often has the same.
+    last_labels: LastLabels,
+    /// The following are reused for each series.
+    labels_refs: Vec<u32>,
+    exemplar: Exemplar,
+    series: Vec<u8>,
+    done: &'a mut dyn FnMut(&[u8], usize),
+}
+
+#[derive(Default)]
+struct LastLabels {
+    /// None at the start of a request.
+    labels: Option<*const [Label]>,
+    /// The symbol of each name and value.
+    refs: Vec<u32>,
+    /// The positions in `refs` at which `__name__` and `le` belong.
+    name_at: usize,
+    le_at: usize,
+}
+
+/// Returns a table of symbols, whose first must be the empty text.
+fn new_symbols() -> Pool {
+    let mut symbols = Pool::default();
+    symbols.intern(b"");
+    symbols
 }
 
 impl<'a> BatchWriter<'a> {
-    /// Makes a writer of samples with the time `now_unix_milli`. `done` receives each request with
-    /// its number of samples, which is at most one more than `samples_max`.
+    /// Makes a writer of samples with the time `now_unix_milli`. `done` receives each encoded request
+    /// with its number of samples, which is at most one more than `samples_max`.
     pub fn new(
         now_unix_milli: i64,
         trace_id_label: &'a str,
         samples_max: usize,
-        done: &'a mut dyn FnMut(Request, usize),
+        done: &'a mut dyn FnMut(&[u8], usize),
     ) -> Self {
         Self {
             now_unix_milli,
             trace_id_label,
             samples_max,
-            request: Request::default(),
-            symbols: HashMap::default(),
+            symbols: new_symbols(),
+            timeseries: Vec::new(),
             samples: 0,
-            last_labels: (std::ptr::null(), Vec::new()),
+            last_labels: LastLabels::default(),
+            labels_refs: Vec::new(),
+            exemplar: Exemplar::default(),
+            series: Vec::new(),
             done,
         }
     }
 
-    fn symbol(&mut self, text: &Arc<str>) -> u32 {
-        if let Some(&at) = self.symbols.get(text) {
-            return at;
-        }
-        if self.request.symbols.is_empty() {
-            self.request.symbols.push(String::new());
-        }
-        let at = self.request.symbols.len() as u32;
-        self.request.symbols.push((**text).to_owned());
-        self.symbols.insert(text.clone(), at);
-        at
-    }
-
     /// Adds the value of `series`. A series that was not sent before also gets a zero for the time
     /// when it began, so that `rate` and `increase` see what was counted since.
+    ///
+    /// Lists of labels are told apart by their addresses. The list of the previous call must still exist
+    /// unchanged, or this series may get its labels.
     pub fn add(&mut self, series: &Series<'_>) {
-        let now = self.now_unix_milli;
-        let labels_refs = self.labels(series);
-        let started = if series.kind == Kind::Gauge { 0 } else { series.since_unix_milli };
-        let starts_at_zero = series.is_new && series.kind != Kind::Gauge && started < now;
-        let number = |value, timestamp| Sample { value, timestamp, start_timestamp: started };
-        let (mut samples, mut histograms) = (Vec::new(), Vec::new());
-        match series.value {
-            Value::Number(value) => {
-                samples.extend(starts_at_zero.then(|| number(0.0, started)));
-                samples.push(number(value, now));
-            }
-            Value::Ended => samples.push(number(f64::from_bits(STALE), now)),
-            Value::Native(native) => {
-                let empty = || Histogram {
-                    schema: native.schema,
-                    zero_threshold: ZERO_THRESHOLD,
-                    timestamp: started,
-                    start_timestamp: started,
-                    ..Histogram::default()
-                };
-                histograms.extend(starts_at_zero.then(empty));
-                histograms.push(native_message(native, now, started));
-            }
+        self.series.clear();
+        self.write_labels(series);
+        self.write_samples(series);
+        for exemplar in series.exemplars {
+            let name = self.symbols.intern(self.trace_id_label.as_bytes());
+            let id = self.symbols.intern(exemplar.trace_id.to_short_hex().as_bytes());
+            self.exemplar.labels_refs.clear();
+            self.exemplar.labels_refs.extend([name, id]);
+            self.exemplar.value = exemplar.value;
+            self.exemplar.timestamp = exemplar.time_unix_milli;
+            message::encode(field::EXEMPLARS, &self.exemplar, &mut self.series);
         }
-        let exemplars = series.exemplars.iter().map(|exemplar| {
-            let id = exemplar.trace_id.to_short_hex();
-            let labels_refs =
-                vec![self.symbol(&self.trace_id_label.into()), self.symbol(&id.into())];
-            Exemplar { labels_refs, value: exemplar.value, timestamp: exemplar.time_unix_milli }
-        });
-        let exemplars = exemplars.collect();
         let r#type = match series.kind {
             Kind::Counter => MetricType::Counter,
             Kind::Gauge => MetricType::Gauge,
             Kind::Histogram => MetricType::Histogram,
         };
-        let metadata = Some(Metadata { r#type: r#type.into(), help_ref: 0, unit_ref: 0 });
-        self.samples += samples.len() + histograms.len();
-        self.request.timeseries.push(TimeSeries {
-            labels_refs,
-            samples,
-            histograms,
-            exemplars,
-            metadata,
-        });
+        let metadata = Metadata { r#type: r#type.into(), help_ref: 0, unit_ref: 0 };
+        message::encode(field::METADATA, &metadata, &mut self.series);
+        write_bytes_field(&mut self.timeseries, field::TIMESERIES, &self.series);
         if self.samples >= self.samples_max {
             self.finish_request();
         }
     }
 
-    /// Returns all labels of a series, sorted by name, as the places of each name and value in
-    /// `request.symbols`.
-    fn labels(&mut self, series: &Series<'_>) -> Vec<u32> {
-        if self.last_labels.0 != series.labels.as_ptr() {
-            let mut refs = std::mem::take(&mut self.last_labels.1);
-            refs.clear();
+    fn write_samples(&mut self, series: &Series<'_>) {
+        let now = self.now_unix_milli;
+        let started = if series.kind == Kind::Gauge { 0 } else { series.since_unix_milli };
+        let starts_at_zero = series.is_new
+            && series.kind != Kind::Gauge
+            && started < now
+            && !matches!(series.value, Value::Ended);
+        let number = |value, timestamp| Sample { value, timestamp, start_timestamp: started };
+        let out = &mut self.series;
+        match series.value {
+            Value::Number(value) => {
+                if starts_at_zero {
+                    message::encode(field::SAMPLES, &number(0.0, started), out);
+                }
+                message::encode(field::SAMPLES, &number(value, now), out);
+            }
+            Value::Ended => {
+                message::encode(field::SAMPLES, &number(f64::from_bits(STALE), now), out)
+            }
+            Value::Native(native) => {
+                if starts_at_zero {
+                    let empty = Histogram {
+                        schema: native.schema,
+                        zero_threshold: ZERO_THRESHOLD,
+                        timestamp: started,
+                        start_timestamp: started,
+                        ..Histogram::default()
+                    };
+                    message::encode(field::HISTOGRAMS, &empty, out);
+                }
+                message::encode(field::HISTOGRAMS, &native_message(native, now, started), out);
+            }
+        }
+        self.samples += 1 + usize::from(starts_at_zero);
+    }
+
+    /// Writes all labels of a series, sorted by name, as the symbols of each name and value.
+    fn write_labels(&mut self, series: &Series<'_>) {
+        let symbols = &mut self.symbols;
+        let last = &mut self.last_labels;
+        if !last.labels.is_some_and(|labels| std::ptr::eq(labels, series.labels)) {
+            last.labels = Some(std::ptr::from_ref(series.labels));
+            last.refs.clear();
             for (name, value) in series.labels {
-                refs.extend([self.symbol(name), self.symbol(value)]);
+                last.refs.extend([name, value].map(|text| symbols.intern(text.as_bytes())));
             }
-            self.last_labels = (series.labels.as_ptr(), refs);
+            let place = |own: &str| 2 * series.labels.partition_point(|(name, _)| &**name <= own);
+            last.name_at = place("__name__");
+            last.le_at = place("le");
         }
-        let own = [Some(("__name__", series.name)), series.le.map(|le| ("le", le))];
-        let own: Vec<(&str, [u32; 2])> = own
-            .into_iter()
-            .flatten()
-            .map(|(name, value)| (name, [self.symbol(&name.into()), self.symbol(value)]))
-            .collect();
-        let mut own = own.into_iter().peekable();
-        let mut refs = Vec::with_capacity(self.last_labels.1.len() + 4);
-        for ((name, _), symbols) in series.labels.iter().zip(self.last_labels.1.as_chunks::<2>().0)
-        {
-            while let Some((_, symbols)) = own.next_if(|(own, _)| *own < &**name) {
-                refs.extend(symbols);
-            }
-            refs.extend(symbols);
+        let refs = &mut self.labels_refs;
+        refs.clear();
+        refs.extend_from_slice(&last.refs[..last.name_at]);
+        refs.extend([symbols.intern(b"__name__"), symbols.intern(series.name.as_bytes())]);
+        refs.extend_from_slice(&last.refs[last.name_at..last.le_at]);
+        if let Some(le) = series.le {
+            refs.extend([symbols.intern(b"le"), symbols.intern(le.as_bytes())]);
         }
-        refs.extend(own.flat_map(|(_, symbols)| symbols));
-        refs
+        refs.extend_from_slice(&last.refs[last.le_at..]);
+        uint32::encode_packed(field::LABELS_REFS, refs, &mut self.series);
     }
 
     fn finish_request(&mut self) {
-        if self.samples > 0 {
-            (self.done)(std::mem::take(&mut self.request), std::mem::take(&mut self.samples));
+        if self.samples == 0 {
+            return;
         }
-        self.symbols.clear();
-        self.last_labels.0 = std::ptr::null();
+        let symbols = std::mem::replace(&mut self.symbols, new_symbols());
+        let mut request = Vec::new();
+        for at in 0..symbols.len() as u32 {
+            write_bytes_field(&mut request, field::SYMBOLS, symbols.get(at));
+        }
+        request.append(&mut self.timeseries);
+        (self.done)(&request, std::mem::take(&mut self.samples));
+        self.last_labels.labels = None;
     }
 
     /// Passes the last request to `done`.
@@ -182,4 +208,84 @@ fn native_message(native: &NativeHistogram, now: i64, started: i64) -> Histogram
         (next, before) = (index + 1, count as i64);
     }
     message
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use prost::Message;
+    use skein_proto::{remote_write_v1 as v1, remote_write_v2 as v2};
+    use skein_spans::TraceId;
+
+    use super::*;
+    use crate::{
+        remote_write::messages::{Contents, to_v1},
+        series::histogram,
+    };
+
+    fn labels_of(pairs: &[(&str, &str)]) -> Vec<v1::Label> {
+        let bytes = |text: &str| text.to_owned().into();
+        pairs.iter().map(|it| v1::Label { name: bytes(it.0), value: bytes(it.1) }).collect()
+    }
+
+    #[test]
+    fn requests_decode_as_the_generated_messages_of_both_versions() {
+        let long = "x".repeat(300);
+        let own = [("A", "1"), ("job", long.as_str()), ("zone", "le")];
+        let labels: Vec<Label> =
+            own.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        let [name, le]: [Arc<str>; 2] = ["seconds".into(), "+Inf".into()];
+        let trace_id = TraceId(0xabc_u128.to_be_bytes());
+        let exemplars =
+            [histogram::Exemplar { bucket: 0, trace_id, value: 0.5, time_unix_milli: 8 }];
+        let mut native = NativeHistogram::new(3, 160);
+        native.observe(0.5, 2);
+        let bucket = Series {
+            name: &name,
+            kind: Kind::Histogram,
+            labels: &labels,
+            le: Some(&le),
+            value: Value::Number(2.0),
+            since_unix_milli: 7,
+            is_new: true,
+            exemplars: &exemplars,
+        };
+        let whole = Series { le: None, value: Value::Native(&native), is_new: false, ..bucket };
+        let mut requests: Vec<(Vec<u8>, usize)> = Vec::new();
+        let mut done = |request: &[u8], samples: usize| requests.push((request.to_vec(), samples));
+        let mut writer = BatchWriter::new(9, "traceID", 3, &mut done);
+        [bucket, whole, bucket, whole].iter().for_each(|series| writer.add(series));
+        writer.finish();
+
+        let [first, job, zone] = own;
+        let exemplar =
+            v1::Exemplar { labels: labels_of(&[("traceID", "abc")]), value: 0.5, timestamp: 8 };
+        let sample = |value, timestamp| v1::Sample { value, timestamp };
+        let of_bucket = v1::TimeSeries {
+            labels: labels_of(&[first, ("__name__", "seconds"), job, ("le", "+Inf"), zone]),
+            samples: vec![sample(0.0, 7), sample(2.0, 9)],
+            exemplars: vec![exemplar.clone()],
+            histograms: Vec::new(),
+        };
+        let of_whole = v1::TimeSeries {
+            labels: labels_of(&[first, ("__name__", "seconds"), job, zone]),
+            samples: Vec::new(),
+            exemplars: vec![exemplar],
+            histograms: vec![native_message(&native, 9, 0)],
+        };
+        assert_eq!(requests.len(), 2);
+        for (request, samples) in requests {
+            let decoded = v2::Request::decode(&request[..]).unwrap();
+            assert_eq!(decoded.encode_to_vec(), request);
+            assert_eq!(decoded.symbols[0], "");
+            assert_eq!(decoded.timeseries[0].samples[1].start_timestamp, 7);
+            let contents = Contents::of(&request).unwrap();
+            assert_eq!((samples, contents.samples, contents.newest_unix_milli), (3, 3, 9));
+            let converted = v1::WriteRequest::decode(&to_v1(&request).unwrap()[..]).unwrap();
+            assert_eq!(converted.timeseries, [of_bucket.clone(), of_whole.clone()]);
+            assert!(to_v1(&request[..request.len() - 1]).is_err());
+        }
+    }
 }

@@ -2,74 +2,183 @@
 //! `remote_write_v2.proto` in `proto/proto`.
 //!
 //! Samples wait on the disk in the form of 2.0, which has everything that 1.0 has and stores each
-//! text once. If a target wants 1.0, [`to_v1`] converts each request when it is sent.
+//! text once. If a target wants 1.0, [`to_v1`] converts each request when it is sent. Requests
+//! stay encoded throughout, since messages would take an allocation for each label and series.
 
-use prost::Message;
+use prost::{Message, encoding::message};
 use skein_base::error::{Error, Result};
 use skein_proto::{remote_write_v1 as v1, remote_write_v2 as v2};
+use skein_spans::otlp::wire::{
+    Fields, bytes_field_length, read_varint, write_bytes_field, write_varint,
+};
+
+/// The field numbers of `Request` and `TimeSeries` in 2.0.
+pub(super) mod field {
+    pub(crate) const SYMBOLS: u32 = 4;
+    pub(crate) const TIMESERIES: u32 = 5;
+    pub(crate) const LABELS_REFS: u32 = 1;
+    pub(crate) const SAMPLES: u32 = 2;
+    pub(crate) const HISTOGRAMS: u32 = 3;
+    pub(crate) const EXEMPLARS: u32 = 4;
+    pub(crate) const METADATA: u32 = 5;
+}
+
+/// The field numbers of `WriteRequest`, `TimeSeries` and `Label` in 1.0.
+mod v1_field {
+    pub(super) const TIMESERIES: u32 = 1;
+    /// The same in an `Exemplar`.
+    pub(super) const LABELS: u32 = 1;
+    pub(super) const SAMPLES: u32 = 2;
+    pub(super) const EXEMPLARS: u32 = 3;
+    pub(super) const HISTOGRAMS: u32 = 4;
+    pub(super) const NAME: u32 = 1;
+    pub(super) const VALUE: u32 = 2;
+}
 
 /// The value of a sample that says that its series has ended.
 pub const STALE: u64 = 0x7ff0_0000_0000_0002;
 
-/// Converts a message of 2.0 to one of 1.0 with the same samples.
-pub fn to_v1(request: v2::Request) -> v1::WriteRequest {
-    let symbols: Vec<bytes::Bytes> = request.symbols.into_iter().map(Into::into).collect();
-    let text = |at: u32| symbols.get(at as usize).cloned().unwrap_or_default();
-    let labels = |refs: &[u32]| -> Vec<v1::Label> {
-        refs.as_chunks::<2>()
-            .0
-            .iter()
-            .map(|pair| v1::Label { name: text(pair[0]), value: text(pair[1]) })
-            .collect()
-    };
-    let series = |series: v2::TimeSeries| v1::TimeSeries {
-        labels: labels(&series.labels_refs),
-        samples: series
-            .samples
-            .iter()
-            .map(|sample| v1::Sample { value: sample.value, timestamp: sample.timestamp })
-            .collect(),
-        exemplars: series
-            .exemplars
-            .iter()
-            .map(|exemplar| v1::Exemplar {
-                labels: labels(&exemplar.labels_refs),
-                value: exemplar.value,
-                timestamp: exemplar.timestamp,
-            })
-            .collect(),
-        histograms: series
-            .histograms
-            .into_iter()
-            .map(|histogram| v2::Histogram { start_timestamp: 0, ..histogram })
-            .collect(),
-    };
-    v1::WriteRequest { timeseries: request.timeseries.into_iter().map(series).collect() }
+fn corrupt(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::data("a queued remote write request is corrupt").with_source(error)
 }
 
-/// Decodes a request from the queue. Errors: `Data`.
-pub fn decoded(body: &[u8]) -> Result<v2::Request> {
-    let wrong = || Error::data("a queued remote write request is corrupt");
-    let bytes =
-        snap::raw::Decoder::new().decompress_vec(body).map_err(|e| wrong().with_source(e))?;
-    v2::Request::decode(&*bytes).map_err(|e| wrong().with_source(e))
+/// Decodes a message within a queued request. Errors: `Data`.
+pub(super) fn decoded<M: Message + Default>(bytes: &[u8]) -> Result<M> {
+    M::decode(bytes).map_err(corrupt)
 }
 
-/// Encodes and compresses a message for the body of a request. Errors: `Internal` when it is too
-/// long.
-pub fn compressed(message: &impl Message) -> Result<Vec<u8>> {
+/// Calls `visit` with each field of a `Request` or a `TimeSeries`, all of which have a length.
+fn for_each_field<'a>(
+    message: &'a [u8],
+    mut visit: impl FnMut(u32, &'a [u8]) -> Result<()>,
+) -> Result<()> {
+    let mut fields = Fields::new(message);
+    while let Some((number, content)) = fields.next_field().map_err(corrupt)? {
+        visit(number, content.bytes().map_err(corrupt)?)?;
+    }
+    Ok(())
+}
+
+fn take_symbol<'a>(refs: &mut &[u8], symbols: &[&'a [u8]]) -> Result<&'a [u8]> {
+    let (at, length) = read_varint(refs).map_err(corrupt)?;
+    *refs = &refs[length..];
+    Ok(symbols.get(at as usize).copied().unwrap_or_default())
+}
+
+/// Appends the labels of the packed `refs` as fields of 1.0.
+fn write_labels(out: &mut Vec<u8>, mut refs: &[u8], symbols: &[&[u8]]) -> Result<()> {
+    while !refs.is_empty() {
+        let name = take_symbol(&mut refs, symbols)?;
+        let value = take_symbol(&mut refs, symbols)?;
+        write_varint(out, u64::from(v1_field::LABELS) << 3 | 2);
+        write_varint(
+            out,
+            (bytes_field_length(name.len()) + bytes_field_length(value.len())) as u64,
+        );
+        write_bytes_field(out, v1_field::NAME, name);
+        write_bytes_field(out, v1_field::VALUE, value);
+    }
+    Ok(())
+}
+
+/// Appends the fields of an `Exemplar` of 2.0 as those of 1.0.
+fn write_exemplar(out: &mut Vec<u8>, exemplar: &[u8], symbols: &[&[u8]]) -> Result<()> {
+    let mut fields = Fields::new(exemplar);
+    let mut rest = exemplar;
+    // The labels come first. The other fields are the same in both versions.
+    if let Some((field::LABELS_REFS, refs)) = fields.next_field().map_err(corrupt)? {
+        let refs = refs.bytes().map_err(corrupt)?;
+        write_labels(out, refs, symbols)?;
+        rest = &exemplar[bytes_field_length(refs.len())..];
+    }
+    out.extend_from_slice(rest);
+    Ok(())
+}
+
+/// Converts an encoded request of 2.0 to one of 1.0 with the same samples. Its symbols must come before
+/// its series. Errors: `Data`.
+pub fn to_v1(request: &[u8]) -> Result<Vec<u8>> {
+    let mut symbols: Vec<&[u8]> = Vec::new();
+    let mut out = Vec::new();
+    let mut series = Vec::new();
+    let mut exemplar = Vec::new();
+    for_each_field(request, |number, bytes| {
+        if number == field::SYMBOLS {
+            symbols.push(bytes);
+            return Ok(());
+        }
+        series.clear();
+        for_each_field(bytes, |number, bytes| {
+            match number {
+                field::LABELS_REFS => write_labels(&mut series, bytes, &symbols)?,
+                field::SAMPLES => {
+                    let v2::Sample { value, timestamp, .. } = decoded(bytes)?;
+                    message::encode(
+                        v1_field::SAMPLES,
+                        &v1::Sample { value, timestamp },
+                        &mut series,
+                    );
+                }
+                field::HISTOGRAMS => {
+                    let histogram = v2::Histogram { start_timestamp: 0, ..decoded(bytes)? };
+                    message::encode(v1_field::HISTOGRAMS, &histogram, &mut series);
+                }
+                field::EXEMPLARS => {
+                    exemplar.clear();
+                    write_exemplar(&mut exemplar, bytes, &symbols)?;
+                    write_bytes_field(&mut series, v1_field::EXEMPLARS, &exemplar);
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        write_bytes_field(&mut out, v1_field::TIMESERIES, &series);
+        Ok(())
+    })?;
+    Ok(out)
+}
+
+/// Returns the encoded request in a body from the queue. Errors: `Data`.
+pub fn decompressed(body: &[u8]) -> Result<Vec<u8>> {
+    snap::raw::Decoder::new().decompress_vec(body).map_err(corrupt)
+}
+
+/// Returns the body for an encoded request. Errors: `Internal` when it is too long.
+pub fn compressed(request: &[u8]) -> Result<Vec<u8>> {
     snap::raw::Encoder::new()
-        .compress_vec(&message.encode_to_vec())
+        .compress_vec(request)
         .map_err(|error| Error::internal("compressing samples").with_source(error))
 }
 
-/// Returns the time of the newest sample in `request`.
-pub fn newest_unix_milli(request: &v2::Request) -> i64 {
-    let times = request.timeseries.iter().flat_map(|series| {
-        let histograms = series.histograms.iter().map(|histogram| histogram.timestamp);
-        series.samples.iter().map(|sample| sample.timestamp).chain(histograms)
-    });
-    times.max().unwrap_or_default()
+/// The samples in a request.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// Their number, with native histograms.
+    pub samples: u64,
+    /// The time of the newest.
+    pub newest_unix_milli: i64,
+}
+
+impl Contents {
+    /// Reads an encoded request of 2.0. Errors: `Data`.
+    pub fn of(request: &[u8]) -> Result<Self> {
+        let mut contents = Self::default();
+        let mut note = |number: u32, bytes: &[u8]| -> Result<()> {
+            let unix_milli = match number {
+                field::SAMPLES => decoded::<v2::Sample>(bytes)?.timestamp,
+                field::HISTOGRAMS => decoded::<v2::Histogram>(bytes)?.timestamp,
+                _ => return Ok(()),
+            };
+            contents.samples += 1;
+            contents.newest_unix_milli = contents.newest_unix_milli.max(unix_milli);
+            Ok(())
+        };
+        for_each_field(request, |number, series| match number {
+            field::TIMESERIES => for_each_field(series, &mut note),
+            _ => Ok(()),
+        })?;
+        Ok(contents)
+    }
 }
 
 /// Returns a request with one sample that every working target can store. Give it the time of the

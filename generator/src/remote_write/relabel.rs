@@ -6,11 +6,13 @@ use std::{
 };
 
 use md5::{Digest, Md5};
+use prost::Message;
 use regex::{Captures, Regex};
 use serde::{Deserialize, Serialize};
 use skein_base::error::{Error, Result};
 use skein_proto::remote_write_v2::Request;
 
+use super::messages::decoded;
 use crate::scalars;
 
 /// An entry of `write_relabel_configs`, with the keys and defaults of Prometheus.
@@ -103,11 +105,16 @@ impl Relabelling {
         (self.0.iter().all(|rule| rule.apply(&mut labels)) && !labels.is_empty()).then_some(labels)
     }
 
-    /// Applies the rules to each series. The result has no text of a dropped label or series.
-    pub(super) fn apply(&self, request: Request) -> Request {
+    /// Applies the rules to an encoded request of 2.0. Errors: `Data`.
+    pub(super) fn apply_encoded(&self, request: Vec<u8>) -> Result<Vec<u8>> {
         if self.0.is_empty() {
-            return request;
+            return Ok(request);
         }
+        Ok(self.apply(decoded(&request)?).encode_to_vec())
+    }
+
+    /// Applies the rules to each series. The result has no text of a dropped label or series.
+    fn apply(&self, request: Request) -> Request {
         let Request { symbols: old, mut timeseries } = request;
         let text = |at: u32| old.get(at as usize).map_or("", String::as_str);
         let (mut symbols, mut places) = (Vec::new(), HashMap::<String, u32>::new());

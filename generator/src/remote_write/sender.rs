@@ -12,12 +12,13 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
+use prost::Message;
 use reqwest::header::HeaderMap;
 use skein_base::error::{Error, Result};
 use tokio::sync::watch;
 
 use super::{
-    messages::{decoded, newest_unix_milli, probe},
+    messages::{Contents, decompressed, probe},
     queue::{Queue, Waiting},
     target::{Outcome, Target},
 };
@@ -77,16 +78,13 @@ impl TargetQueue {
         let mut backoff = settings.queue_config.min_backoff;
         let (mut failures, mut probes, mut is_logged) = (0u32, 0, false);
         while let Some(body) = self.queue.read(waiting).await? {
-            let request = self.target.relabelling.apply(decoded(&body)?);
-            let series = request.timeseries.iter();
-            let samples: u64 =
-                series.map(|it| (it.samples.len() + it.histograms.len()) as u64).sum();
+            let request = self.target.relabelling.apply_encoded(decompressed(&body)?)?;
+            let Contents { samples, newest_unix_milli: unix_milli } = Contents::of(&request)?;
             if samples == 0 {
                 break;
             }
             let headers = self.headers.read().clone();
-            let unix_milli = newest_unix_milli(&request);
-            let (reason, after) = match self.target.send(request, headers.clone()).await {
+            let (reason, after) = match self.target.send(&request, headers.clone()).await {
                 Outcome::Accepted => {
                     self.metrics.sent.inc_by(samples);
                     break;
@@ -101,7 +99,8 @@ impl TargetQueue {
                     if failures >= FAILURES_BEFORE_PROBES
                         && self.target.age_of(unix_milli) >= AGE_BEFORE_PROBES
                     {
-                        probes = match self.target.send(probe(unix_milli), headers).await {
+                        let probe = probe(unix_milli).encode_to_vec();
+                        probes = match self.target.send(&probe, headers).await {
                             // A working target refuses a probe if it has a newer one.
                             Outcome::Accepted | Outcome::Refused(_) => probes + 1,
                             _ => 0,
@@ -188,7 +187,7 @@ mod tests {
         };
         let mut request = probe(1_700_000_000_000);
         request.symbols[2] = "calls".to_owned();
-        sender.queue.push(&compressed(&request).unwrap(), 1).unwrap();
+        sender.queue.push(&compressed(&request.encode_to_vec()).unwrap(), 1).unwrap();
         let delivered = sender.deliver(&sender.queue.front().unwrap()).await;
         assert_eq!(delivered.is_ok(), has_arrived.load(SeqCst));
         delivered.is_ok()

@@ -18,7 +18,6 @@ use skein_base::{
     clock::Clock,
     error::{Error, Result, advice},
 };
-use skein_proto::remote_write_v2 as v2;
 
 use super::{
     endpoint::{Endpoint, Identity},
@@ -121,16 +120,20 @@ impl Target {
         Outcome::Again
     }
 
-    /// Sends a request with the `headers` of its tenant.
-    pub(super) async fn send(&self, request: v2::Request, headers: HeaderMap) -> Outcome {
+    /// Sends an encoded request of 2.0 with the `headers` of its tenant.
+    pub(super) async fn send(&self, request: &[u8], headers: HeaderMap) -> Outcome {
         let protocol = self.protocol();
         let (body, content_type, version) = match protocol {
             Protocol::V2 => (
-                compressed(&request),
+                compressed(request),
                 "application/x-protobuf;proto=io.prometheus.write.v2.Request",
                 "2.0.0",
             ),
-            Protocol::V1 => (compressed(&to_v1(request)), "application/x-protobuf", "0.1.0"),
+            Protocol::V1 => (
+                to_v1(request).and_then(|request| compressed(&request)),
+                "application/x-protobuf",
+                "0.1.0",
+            ),
         };
         let body = match body {
             Ok(body) => Bytes::from(body),
