@@ -40,6 +40,9 @@ use super::{
     table,
 };
 
+/// The memory within which an export for Tempo usually stays.
+const TEMPO_MEMORY_BYTES: u64 = 512 << 20;
+
 /// Arguments of `skein export`.
 #[derive(Args)]
 #[command(after_help = "\
@@ -93,6 +96,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
             ));
         }
     }
+    skein_base::allocator::keep_within(TEMPO_MEMORY_BYTES);
     let loaded = skein_config::load(&flags::parse(&arguments.flags).map_err(Error::invalid)?)?;
     let trace = &loaded.settings.storage.trace;
     let registry = prometheus::Registry::new();

@@ -70,7 +70,7 @@ fn trace(number: u32) -> Vec<ResourceSpans> {
 fn no_column_chunk_of_an_export_mixes_encodings() {
     let mut writer = TempoWriter::new().unwrap();
     for number in 1..=TRACES {
-        writer.add(TraceId(u128::from(number).to_be_bytes()), &trace(number)).unwrap();
+        writer.add(TraceId(u128::from(number).to_be_bytes()), &trace(number).into()).unwrap();
     }
     let file = SerializedFileReader::new(writer.finish().unwrap().data).unwrap();
     assert_eq!(file.num_row_groups(), 1);

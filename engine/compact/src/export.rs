@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, memory::InMemory};
 use skein_base::{
     error::{Error, Result},
+    memory::Reservation,
     tenant::TenantId,
 };
 use skein_blocks::{
@@ -26,11 +27,29 @@ use skein_catalog::{
     ranges::Ranges,
 };
 use skein_spans::{
-    BlockId, TraceId, gather::OrderedSpans, otlp::assemble::TraceAssembler, schema::ColumnPolicy,
+    BlockId, TraceId,
+    gather::OrderedSpans,
+    otlp::{
+        reader::SpanReader,
+        trace::{TraceColumns, TraceSpans},
+    },
+    schema::ColumnPolicy,
     set::SpanSet,
 };
 
 use crate::jobs::computed;
+
+/// Tempo sorts traces by id, so those that follow each other lie in all row groups. They are read in
+/// passes of about this many spans or bytes of large values, which bounds the memory.
+const PASS_SPANS: usize = 65_536;
+const PASS_LARGE_BYTES: u64 = 32 << 20;
+
+/// Each pass fetches and unpacks most pages of the block, so in a large block a pass has at least one
+/// in this many of its spans or large values.
+const PASS_SHARE_ONE_IN: u64 = 16;
+
+/// A trace and its rows in a block.
+type TraceRows = (u128, Range<usize>);
 
 /// Writes the spans of one tenant to a store, in the format vParquet4. This format has no weights, so
 /// each span of a downsampled block counts once there.
@@ -70,7 +89,7 @@ impl<'a> Export<'a> {
     /// Writes the spans of a block under the same id, without the traces in its `hidden` rows, which
     /// patches have. A block that a Tempo wrote is copied as it is, unless it has a trace that a
     /// deletion hides. Returns the meta of the written block, or None if no span is left. Cost: the
-    /// block is in memory as columns, and then as a file. Errors: those of the stores, and `Data`.
+    /// new file is in memory, and the columns of one pass. Errors: those of the stores, and `Data`.
     pub async fn block(
         &self,
         store: &Arc<dyn ObjectStore>,
@@ -82,7 +101,7 @@ impl<'a> Export<'a> {
         }
         let open = OpenBlock::open(store.clone(), block.clone()).await?;
         let traces = &open.index().traces;
-        let mut visible: Vec<(u128, Range<usize>)> = traces.all().collect();
+        let mut visible: Vec<TraceRows> = traces.all().collect();
         visible.retain(|(id, rows)| {
             !self.left_out.contains(id) && !hidden.contains(rows.start as u64)
         });
@@ -98,12 +117,7 @@ impl<'a> Export<'a> {
             downsampled: None,
             ..(**block).clone()
         };
-        let (columns, events) = (open.schema().columns(), open.schema().event_columns());
-        let mut groups = Vec::new();
-        for group in 0..open.index().row_groups.len() {
-            groups.push(open.read(group, &columns, &events, None).await?.0);
-        }
-        let objects = computed(move || rewrite(&open, &groups, visible)).await?;
+        let objects = rewrite(Arc::new(open), &visible).await?;
         let meta = objects.meta(&meta, self.replication_factor);
         let blooms = objects.blooms.into_iter().enumerate();
         let blooms = blooms.map(|(shard, bytes)| (bloom_name(shard as u32), bytes));
@@ -153,26 +167,91 @@ impl<'a> Export<'a> {
     }
 }
 
-/// Encodes `traces` of `block`, which ascend by id. `groups` has all row groups of the block.
-fn rewrite(
-    block: &OpenBlock,
-    groups: &[RecordBatch],
-    traces: Vec<(u128, Range<usize>)>,
-) -> Result<TempoObjects> {
-    let index = block.index();
+/// Encodes `traces` of `block`, which ascend by id.
+async fn rewrite(block: Arc<OpenBlock>, mut traces: &[TraceRows]) -> Result<TempoObjects> {
     let mut writer = TempoWriter::new()?;
-    for (id, rows) in traces {
-        let group = index.row_groups.partition_point(|group| rows_of(group).end <= rows.start);
-        let first = rows_of(&index.row_groups[group]).start;
-        let mut trace = TraceAssembler::default();
-        trace.add(
-            &groups[group],
-            rows.start - first..rows.end - first,
-            block.schema(),
-            &index.resources,
-            &index.scopes,
-        )?;
-        writer.add(TraceId(id.to_be_bytes()), &trace.finish())?;
+    while !traces.is_empty() {
+        let (own, later) = traces.split_at(pass_length(&block, traces));
+        traces = later;
+        let pass = Pass::read(&block, own).await?;
+        let block = block.clone();
+        writer = computed(move || pass.write(&block, &mut writer).map(|()| writer)).await?;
     }
-    writer.finish()
+    computed(move || writer.finish()).await
+}
+
+/// Returns how many of `traces` the next pass has. This is at least one.
+fn pass_length(block: &OpenBlock, traces: &[TraceRows]) -> usize {
+    let all_spans = block.index().row_groups.last().map_or(0, |last| rows_of(last).end);
+    let spans_max = PASS_SPANS.max(all_spans / PASS_SHARE_ONE_IN as usize);
+    let large_bytes_max =
+        PASS_LARGE_BYTES.max(block.index().large_values.bytes() / PASS_SHARE_ONE_IN);
+    let mut spans = 0;
+    let mut large_bytes = 0;
+    let is_full = |(_, rows): &TraceRows| {
+        spans += rows.len();
+        large_bytes += block.index().large_values.bytes_at(rows.start);
+        spans >= spans_max || large_bytes >= large_bytes_max
+    };
+    traces.iter().position(is_full).map_or(traces.len(), |last| last + 1)
+}
+
+/// The columns of some traces of a block.
+struct Pass {
+    /// One for each row group that has such traces.
+    batches: Vec<RecordBatch>,
+    /// Each trace with the number of its batch and its rows there, ascending by id.
+    traces: Vec<(u128, usize, Range<usize>)>,
+}
+
+impl Pass {
+    async fn read(block: &OpenBlock, traces: &[TraceRows]) -> Result<Self> {
+        let columns = SpanReader::columns(block.schema());
+        let events = block.schema().event_columns();
+        let mut by_row = traces.to_vec();
+        by_row.sort_unstable_by_key(|(_, rows)| rows.start);
+        let mut left = by_row.as_slice();
+        let mut pass = Self { batches: Vec::new(), traces: Vec::with_capacity(traces.len()) };
+        for group in 0..block.index().row_groups.len() {
+            let all = rows_of(&block.index().row_groups[group]);
+            let (own, later) = left.split_at(left.partition_point(|(_, it)| it.start < all.end));
+            left = later;
+            if own.is_empty() {
+                continue;
+            }
+            let mut ranges: Vec<Range<usize>> = Vec::new();
+            let mut end = 0;
+            for (id, rows) in own {
+                pass.traces.push((*id, pass.batches.len(), end..end + rows.len()));
+                end += rows.len();
+                let rows = rows.start - all.start..rows.end - all.start;
+                match ranges.last_mut() {
+                    Some(last) if last.end == rows.start => last.end = rows.end,
+                    _ => ranges.push(rows),
+                }
+            }
+            pass.batches.push(block.read(group, &columns, &events, Some(&ranges)).await?.0);
+        }
+        pass.traces.sort_unstable_by_key(|(id, ..)| *id);
+        Ok(pass)
+    }
+
+    fn write(self, block: &OpenBlock, writer: &mut TempoWriter) -> Result<()> {
+        let reader = |batch: &RecordBatch| {
+            SpanReader::new(batch, block.schema(), 0..batch.num_rows()).map(Arc::new)
+        };
+        let readers: Vec<Arc<SpanReader>> =
+            self.batches.iter().map(reader).collect::<Result<_>>()?;
+        for (id, at, rows) in self.traces {
+            let id = TraceId(id.to_be_bytes());
+            let columns = TraceColumns {
+                batch: &self.batches[at],
+                reader: &readers[at],
+                resources: &block.index().resources,
+                scopes: &block.index().scopes,
+            };
+            writer.add(id, &TraceSpans::of_rows(id, columns, rows, &Reservation::default())?)?;
+        }
+        Ok(())
+    }
 }

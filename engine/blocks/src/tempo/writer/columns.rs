@@ -8,6 +8,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use parquet::{
     column::writer::ColumnWriter, data_type::ByteArray, errors::Result,
     file::writer::SerializedRowGroupWriter, schema::types::SchemaDescriptor,
@@ -17,9 +18,9 @@ use parquet::{
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::tempo) struct Place {
     /// The depth at which a new item begins with this value.
-    repeats: i16,
+    repeats: u8,
     /// The number of lists around the value.
-    depth: i16,
+    depth: u8,
 }
 
 impl Place {
@@ -32,7 +33,8 @@ impl Place {
 
 #[derive(Debug)]
 enum Values {
-    Bytes(Vec<ByteArray>),
+    /// All values one after another, and the end of each.
+    Bytes(Vec<u8>, Vec<usize>),
     Int32(Vec<i32>),
     Int64(Vec<i64>),
     Double(Vec<f64>),
@@ -43,8 +45,8 @@ enum Values {
 struct Leaf {
     values: Values,
     is_optional: bool,
-    depths: Vec<i16>,
-    repeats: Vec<i16>,
+    /// The definition and the repetition level of each entry.
+    levels: Vec<[u8; 2]>,
 }
 
 /// The columns of a row group. Columns are named by their number in the schema.
@@ -62,25 +64,24 @@ impl Columns {
                 INT64 => Values::Int64(Vec::new()),
                 DOUBLE => Values::Double(Vec::new()),
                 BOOLEAN => Values::Bool(Vec::new()),
-                _ => Values::Bytes(Vec::new()),
+                _ => Values::Bytes(Vec::new(), Vec::new()),
             },
             is_optional: leaf.self_type().is_optional(),
-            depths: Vec::new(),
-            repeats: Vec::new(),
+            levels: Vec::new(),
         };
         Self { leaves: schema.columns().iter().map(leaf).collect() }
     }
 
     fn place(&mut self, column: usize, place: Place) -> &mut Values {
         let leaf = &mut self.leaves[column];
-        leaf.depths.push(place.depth + i16::from(leaf.is_optional));
-        leaf.repeats.push(place.repeats);
+        leaf.levels.push([place.depth + u8::from(leaf.is_optional), place.repeats]);
         &mut leaf.values
     }
 
     pub(in crate::tempo) fn bytes(&mut self, column: usize, place: Place, value: &[u8]) {
-        if let Values::Bytes(values) = self.place(column, place) {
-            values.push(value.to_vec().into());
+        if let Values::Bytes(bytes, ends) = self.place(column, place) {
+            bytes.extend_from_slice(value);
+            ends.push(bytes.len());
         }
     }
 
@@ -111,8 +112,7 @@ impl Columns {
     /// Records that `columns` have no value here: an optional value is absent, or a list is empty.
     pub(in crate::tempo) fn absent(&mut self, columns: Range<usize>, place: Place) {
         for leaf in &mut self.leaves[columns] {
-            leaf.depths.push(place.depth);
-            leaf.repeats.push(place.repeats);
+            leaf.levels.push([place.depth, place.repeats]);
         }
     }
 
@@ -122,17 +122,29 @@ impl Columns {
         mut group: SerializedRowGroupWriter<'_, W>,
     ) -> Result<()> {
         let mut leaves = self.leaves.into_iter();
+        let mut depths: Vec<i16> = Vec::new();
+        let mut repeats: Vec<i16> = Vec::new();
+        let mut slices: Vec<ByteArray> = Vec::new();
         while let Some(mut column) = group.next_column()? {
             let Some(leaf) = leaves.next() else { break };
-            let levels = (Some(&*leaf.depths), Some(&*leaf.repeats));
+            depths.clear();
+            depths.extend(leaf.levels.iter().map(|levels| i16::from(levels[0])));
+            repeats.clear();
+            repeats.extend(leaf.levels.iter().map(|levels| i16::from(levels[1])));
+            let levels = (Some(&*depths), Some(&*repeats));
             macro_rules! put {
                 ($writer:expr, $values:expr) => {
                     $writer.write_batch(&$values, levels.0, levels.1)?
                 };
             }
             let _values = match (column.untyped(), leaf.values) {
-                (ColumnWriter::ByteArrayColumnWriter(writer), Values::Bytes(values)) => {
-                    put!(writer, values)
+                (ColumnWriter::ByteArrayColumnWriter(writer), Values::Bytes(bytes, ends)) => {
+                    let bytes = Bytes::from(bytes);
+                    let starts = std::iter::once(&0).chain(&ends);
+                    let ranges = starts.zip(&ends).map(|(&start, &end)| start..end);
+                    slices.clear();
+                    slices.extend(ranges.map(|range| ByteArray::from(bytes.slice(range))));
+                    put!(writer, slices)
                 }
                 (ColumnWriter::Int32ColumnWriter(writer), Values::Int32(values)) => {
                     put!(writer, values)

@@ -11,7 +11,7 @@ pub(super) mod columns;
 mod nested_sets;
 mod schema;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -26,10 +26,17 @@ use skein_catalog::{
     tempo::{TempoFormat, TempoVersion},
 };
 use skein_proto::otlp::{
-    common::v1::{AnyValue, KeyValue, any_value::Value},
+    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
     trace::v1::{ResourceSpans, ScopeSpans, Span, span},
 };
-use skein_spans::TraceId;
+use skein_spans::{
+    TraceId,
+    otlp::{
+        reader::{SpanBuffer, SpanOutline},
+        trace::TraceSpans,
+    },
+    times::trace_times,
+};
 
 use self::{
     columns::{Columns, Place},
@@ -88,6 +95,7 @@ pub struct TempoWriter {
     file: SerializedFileWriter<Vec<u8>>,
     schema: SchemaDescPtr,
     columns: Columns,
+    buffer: SpanBuffer,
     group_bytes: usize,
     row_groups: u32,
     ids: Vec<TraceId>,
@@ -107,6 +115,7 @@ impl TempoWriter {
             file,
             schema,
             columns,
+            buffer: SpanBuffer::default(),
             group_bytes: 0,
             row_groups: 0,
             ids: Vec::new(),
@@ -114,14 +123,14 @@ impl TempoWriter {
         })
     }
 
-    /// Adds a trace. Traces must come in ascending order of their ids. Errors: `Internal`.
-    pub fn add(&mut self, id: TraceId, spans: &[ResourceSpans]) -> Result<()> {
+    /// Adds a trace. Traces must come in ascending order of their ids. Errors: `Data`, `Internal`.
+    pub fn add(&mut self, id: TraceId, trace: &TraceSpans) -> Result<()> {
         if self.ids.last().is_some_and(|last| *last >= id) {
             return Err(Error::internal("the traces of a block are not in order"));
         }
         self.ids.push(id);
-        TraceColumns { columns: &mut self.columns, next: 0 }.trace(id, spans);
-        self.group_bytes += spans.iter().map(Message::encoded_len).sum::<usize>();
+        let mut columns = TraceColumns { columns: &mut self.columns, next: 0 };
+        self.group_bytes += columns.trace(id, trace, &mut self.buffer)?;
         if self.group_bytes >= ROW_GROUP_BYTES { self.finish_group() } else { Ok(()) }
     }
 
@@ -211,29 +220,41 @@ impl TraceColumns<'_> {
         &mut self,
         place: Place,
         columns: usize,
-        items: impl ExactSizeIterator<Item = T>,
+        items: impl Iterator<Item = T>,
         mut write: impl FnMut(&mut Self, Place, T),
     ) {
-        let first = self.next;
-        if items.len() == 0 {
-            self.absent(columns, place);
-        }
-        for (at, item) in items.enumerate() {
-            self.next = first;
-            write(self, place.item(at), item);
-        }
-        debug_assert_eq!(self.next, first + columns, "an item fills all of its columns");
+        let Ok(()) = self.try_list(place, columns, items, |this, place, item| {
+            write(this, place, item);
+            Ok::<(), Infallible>(())
+        });
     }
 
-    fn trace(&mut self, id: TraceId, resource_spans: &[ResourceSpans]) {
+    fn try_list<T, E>(
+        &mut self,
+        place: Place,
+        columns: usize,
+        items: impl Iterator<Item = T>,
+        mut write: impl FnMut(&mut Self, Place, T) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let first = self.next;
+        for (at, item) in items.enumerate() {
+            self.next = first;
+            write(self, place.item(at), item)?;
+        }
+        if self.next == first {
+            self.absent(columns, place);
+        }
+        debug_assert_eq!(self.next, first + columns, "an item fills all of its columns");
+        Ok(())
+    }
+
+    /// Writes a trace, and returns about its size as OTLP messages.
+    fn trace(&mut self, id: TraceId, trace: &TraceSpans, buffer: &mut SpanBuffer) -> Result<usize> {
         let top = Place::default();
-        let spans: Vec<&Span> = resource_spans
-            .iter()
-            .flat_map(|resource| &resource.scope_spans)
-            .flat_map(|scope| &scope.spans)
-            .collect();
-        let (start, end) = skein_spans::times::trace_times_of(spans.iter().copied());
-        let (root_service, root_name) = root_of(resource_spans);
+        let spans: Vec<SpanOutline> = trace.heads().iter().map(|head| head.outline).collect();
+        let (start, end) =
+            trace_times(spans.iter().map(|span| (span.start_unix_nano, span.end_unix_nano)));
+        let (root_service, root_name) = root_of(trace, buffer)?;
         self.bytes(top, &id.0);
         self.bytes(top, id.to_short_hex().as_bytes());
         self.int64(top, start as i64);
@@ -241,54 +262,65 @@ impl TraceColumns<'_> {
         self.int64(top, end.wrapping_sub(start) as i64);
         self.bytes(top, root_service.as_bytes());
         self.bytes(top, root_name.as_bytes());
+        self.service_stats(trace);
+        let mut sets = nested_sets(&spans).into_iter();
+        let mut bytes: usize = trace.frame().iter().map(Message::encoded_len).sum();
+        let scope_columns = 3 + ATTRIBUTE_COLUMNS;
+        let span_columns = SPAN_COLUMNS + scope_columns;
+        let columns = RESOURCE_COLUMNS + span_columns;
+        self.try_list(top, columns, trace.by_resource(), |this, place, heads| {
+            this.resource(place, trace.resource(heads[0].place));
+            let scopes = heads.chunk_by(|one, next| one.place == next.place);
+            this.try_list(place, span_columns, scopes, |this, place, heads| {
+                this.scope(place, trace.scope(heads[0].place));
+                this.try_list(place, SPAN_COLUMNS, heads.iter(), |this, place, head| {
+                    let span = trace.read(head, buffer)?;
+                    bytes += span.encoded_len();
+                    this.span(place, span, sets.next().unwrap_or_default());
+                    Ok::<(), Error>(())
+                })
+            })
+        })?;
+        Ok(bytes)
+    }
+
+    fn service_stats(&mut self, trace: &TraceSpans) {
         let mut stats: BTreeMap<&str, (i32, i32)> = BTreeMap::new();
-        for resource in resource_spans {
-            let (count, errors) = stats.entry(service_of(resource)).or_default();
-            for span in resource.scope_spans.iter().flat_map(|scope| &scope.spans) {
+        for heads in trace.by_resource() {
+            let service = service_of(trace.resource(heads[0].place));
+            let (count, errors) = stats.entry(service).or_default();
+            for head in heads {
                 *count += 1;
-                *errors += i32::from(span.status.as_ref().is_some_and(|status| status.code == 2));
+                *errors += i32::from(head.outline.status_code == 2);
             }
         }
+        let top = Place::default();
         self.list(top, 3, stats.into_iter(), |this, place, (service, (count, errors))| {
             this.bytes(place, service.as_bytes());
             this.int32(place, count);
             this.int32(place, errors);
         });
-        let sets = nested_sets(&spans);
-        let mut sets = sets.iter();
-        let scope_columns = 3 + ATTRIBUTE_COLUMNS;
-        let span_columns = SPAN_COLUMNS + scope_columns;
-        let columns = RESOURCE_COLUMNS + span_columns;
-        self.list(top, columns, resource_spans.iter(), |this, place, resource| {
-            this.resource(place, resource);
-            this.list(place, span_columns, resource.scope_spans.iter(), |this, place, scope| {
-                this.scope(place, scope);
-                this.list(place, SPAN_COLUMNS, scope.spans.iter(), |this, place, span| {
-                    this.span(place, span, sets.next().copied().unwrap_or_default());
-                });
-            });
-        });
     }
 
     fn resource(&mut self, place: Place, resource: &ResourceSpans) {
-        let (mut service, mut own) = ("", [None; RESOURCE_KEYS.len()]);
+        let mut service = "";
+        let mut own = [None; RESOURCE_KEYS.len()];
         let resource = resource.resource.as_ref();
         let attributes = resource.map_or(&[][..], |resource| resource.attributes.as_slice());
-        let mut listed = Vec::with_capacity(attributes.len());
-        for attribute in attributes {
-            let text = text_of(attribute);
+        let listed = attributes.iter().filter(|&attribute| {
             let column = RESOURCE_KEYS.iter().position(|key| *key == attribute.key);
             // A column holds one value per resource. If a key is repeated, the column takes the
             // first value, and the others go to the general list of attributes.
-            match (text, column) {
+            match (text_of(attribute), column) {
                 (Some(text), Some(column)) if own[column].is_none() => own[column] = Some(text),
                 (Some(text), None) if attribute.key == "service.name" && service.is_empty() => {
                     service = text;
                 }
-                _ => listed.push(attribute),
+                _ => return true,
             }
-        }
-        self.attributes(place, &listed);
+            false
+        });
+        self.attributes(place, listed);
         self.int32(place, resource.map_or(0, |resource| resource.dropped_attributes_count as i32));
         self.bytes(place, service.as_bytes());
         own.into_iter().for_each(|text| self.optional_text(place, text));
@@ -296,10 +328,11 @@ impl TraceColumns<'_> {
     }
 
     fn scope(&mut self, place: Place, scope: &ScopeSpans) {
-        let scope = scope.scope.clone().unwrap_or_default();
+        let empty = InstrumentationScope::default();
+        let scope = scope.scope.as_ref().unwrap_or(&empty);
         self.bytes(place, scope.name.as_bytes());
         self.bytes(place, scope.version.as_bytes());
-        self.attributes(place, &scope.attributes.iter().collect::<Vec<_>>());
+        self.attributes(place, scope.attributes.iter());
         self.int32(place, scope.dropped_attributes_count as i32);
     }
 
@@ -315,12 +348,11 @@ impl TraceColumns<'_> {
         self.int64(place, span.start_time_unix_nano as i64);
         let duration = span.end_time_unix_nano.wrapping_sub(span.start_time_unix_nano);
         self.int64(place, duration as i64);
-        let status = span.status.clone().unwrap_or_default();
-        self.int64(place, status.code.into());
-        self.bytes(place, status.message.as_bytes());
+        let status = span.status.as_ref();
+        self.int64(place, status.map_or(0, |status| status.code.into()));
+        self.bytes(place, status.map_or(&[][..], |status| status.message.as_bytes()));
         let (mut method, mut url, mut code) = (None, None, None);
-        let mut listed = Vec::with_capacity(span.attributes.len());
-        for attribute in &span.attributes {
+        let listed = span.attributes.iter().filter(|&attribute| {
             match (attribute.key.as_str(), value_of(attribute)) {
                 ("http.method", Some(Value::StringValue(text))) if method.is_none() => {
                     method = Some(text.as_str());
@@ -331,16 +363,17 @@ impl TraceColumns<'_> {
                 ("http.status_code", Some(Value::IntValue(number))) if code.is_none() => {
                     code = Some(*number);
                 }
-                _ => listed.push(attribute),
+                _ => return true,
             }
-        }
-        self.attributes(place, &listed);
+            false
+        });
+        self.attributes(place, listed);
         self.int32(place, span.dropped_attributes_count as i32);
         self.list(place, 3 + ATTRIBUTE_COLUMNS, span.events.iter(), |this, place, event| {
             let offset = event.time_unix_nano.wrapping_sub(span.start_time_unix_nano);
             this.int64(place, offset as i64);
             this.bytes(place, event.name.as_bytes());
-            this.attributes(place, &event.attributes.iter().collect::<Vec<_>>());
+            this.attributes(place, event.attributes.iter());
             this.int32(place, event.dropped_attributes_count as i32);
         });
         self.int32(place, span.dropped_events_count as i32);
@@ -348,7 +381,7 @@ impl TraceColumns<'_> {
             this.bytes(place, &link.trace_id);
             this.bytes(place, &link.span_id);
             this.bytes(place, link.trace_state.as_bytes());
-            this.attributes(place, &link.attributes.iter().collect::<Vec<_>>());
+            this.attributes(place, link.attributes.iter());
             this.int32(place, link.dropped_attributes_count as i32);
         });
         self.int32(place, span.dropped_links_count as i32);
@@ -361,44 +394,46 @@ impl TraceColumns<'_> {
         self.absent(DEDICATED_COLUMNS, place);
     }
 
-    fn attributes(&mut self, place: Place, attributes: &[&KeyValue]) {
-        self.list(place, ATTRIBUTE_COLUMNS, attributes.iter(), |this, place, attribute| {
+    fn attributes<'k>(&mut self, place: Place, attributes: impl Iterator<Item = &'k KeyValue>) {
+        self.list(place, ATTRIBUTE_COLUMNS, attributes, |this, place, attribute| {
             this.attribute(place, attribute);
         });
     }
 
     fn attribute(&mut self, place: Place, attribute: &KeyValue) {
         let value = value_of(attribute);
-        let items: Vec<&Value> = match value {
-            Some(Value::ArrayValue(array)) => {
-                array.values.iter().filter_map(|item| item.value.as_ref()).collect()
-            }
-            value => value.into_iter().collect(),
+        let (items, is_array): (&[AnyValue], bool) = match value {
+            Some(Value::ArrayValue(array)) => (array.values.as_slice(), true),
+            _ => (attribute.value.as_slice(), false),
         };
         // An array has a place in the lists only if all of its items have the same simple type.
-        let kind = items.first().and_then(|item| column_of(item));
-        let is_array = matches!(value, Some(Value::ArrayValue(array))
-            if array.values.len() == items.len());
-        let is_plain = (is_array || !matches!(value, Some(Value::ArrayValue(_))))
-            && items.iter().all(|item| kind.is_some() && column_of(item) == kind)
-            && value.is_some();
+        let kind = items.first().and_then(column_of);
+        let is_plain =
+            value.is_some() && items.iter().all(|item| kind.is_some() && column_of(item) == kind);
         self.bytes(place, attribute.key.as_bytes());
         self.columns.boolean(self.next, place, is_array && is_plain);
         self.next += 1;
         for column in 0..4 {
-            let own: &[&Value] = if is_plain && kind == Some(column) { &items } else { &[] };
-            self.list(place, 1, own.iter(), |this, place, item| {
-                match item {
-                    Value::StringValue(text) => {
-                        this.columns.bytes(this.next, place, text.as_bytes())
+            let own: &[AnyValue] = if is_plain && kind == Some(column) { items } else { &[] };
+            self.list(
+                place,
+                1,
+                own.iter().filter_map(|item| item.value.as_ref()),
+                |this, place, item| {
+                    match item {
+                        Value::StringValue(text) => {
+                            this.columns.bytes(this.next, place, text.as_bytes())
+                        }
+                        Value::IntValue(number) => this.columns.int64(this.next, place, *number),
+                        Value::DoubleValue(number) => {
+                            this.columns.double(this.next, place, *number)
+                        }
+                        Value::BoolValue(flag) => this.columns.boolean(this.next, place, *flag),
+                        _ => {}
                     }
-                    Value::IntValue(number) => this.columns.int64(this.next, place, *number),
-                    Value::DoubleValue(number) => this.columns.double(this.next, place, *number),
-                    Value::BoolValue(flag) => this.columns.boolean(this.next, place, *flag),
-                    _ => {}
-                }
-                this.next += 1;
-            });
+                    this.next += 1;
+                },
+            );
         }
         let other = (!is_plain).then(|| json::text_of(attribute.value.as_ref()));
         self.optional_text(place, other.as_deref());
@@ -428,8 +463,8 @@ fn text_of(attribute: &KeyValue) -> Option<&str> {
 
 /// Returns the number of the list in which Tempo stores values of this type, or None if there is no
 /// such list.
-fn column_of(value: &Value) -> Option<usize> {
-    match value {
+fn column_of(item: &AnyValue) -> Option<usize> {
+    match item.value.as_ref()? {
         Value::StringValue(_) => Some(0),
         Value::IntValue(_) => Some(1),
         Value::DoubleValue(_) => Some(2),
@@ -447,22 +482,18 @@ fn service_of(resource: &ResourceSpans) -> &str {
 /// Returns the service and the name of the root. The root is the last span that has neither a
 /// parent id nor a link that names a parent, as in OpenTracing. Returns empty texts if there is no
 /// root.
-fn root_of(resource_spans: &[ResourceSpans]) -> (&str, &str) {
+fn root_of<'a>(trace: &'a TraceSpans, buffer: &mut SpanBuffer) -> Result<(&'a str, String)> {
     let is_parent = |span: &Span, link: &span::Link| {
         let reference = |attribute: &KeyValue| {
             attribute.key == "opentracing.ref_type" && text_of(attribute) == Some("child_of")
         };
         link.trace_id == span.trace_id && link.attributes.iter().any(reference)
     };
-    let mut root = ("", "");
-    for resource in resource_spans {
-        for span in resource.scope_spans.iter().flat_map(|scope| &scope.spans) {
-            if span.parent_span_id.is_empty()
-                && !span.links.iter().any(|link| is_parent(span, link))
-            {
-                root = (service_of(resource), span.name.as_str());
-            }
+    for head in trace.heads().iter().rev().filter(|head| head.outline.parent_span_id.is_none()) {
+        let span = &*trace.read(head, buffer)?;
+        if !span.links.iter().any(|link| is_parent(span, link)) {
+            return Ok((service_of(trace.resource(head.place)), span.name.clone()));
         }
     }
-    root
+    Ok(("", String::new()))
 }

@@ -3,9 +3,8 @@
 //! A walk over the tree of a trace counts up when it enters a span and when it leaves it. A span
 //! lies below another one if both of its numbers lie between those of the other.
 
-use std::collections::HashMap;
-
-use skein_proto::otlp::trace::v1::{Span, span::SpanKind};
+use skein_proto::otlp::trace::v1::span::SpanKind;
+use skein_spans::otlp::reader::SpanOutline;
 
 /// The numbers of a span. All are zero if the span cannot be reached from a root, or if too many
 /// spans of its trace share an id.
@@ -23,38 +22,39 @@ const SHARED_ID_MAX: usize = 2;
 const ROOT: i32 = -1;
 
 /// Returns the nested set of each span of a trace, in the order of `spans`.
-pub(super) fn nested_sets(spans: &[&Span]) -> Vec<NestedSet> {
+pub(super) fn nested_sets(spans: &[SpanOutline]) -> Vec<NestedSet> {
     let mut sets = vec![NestedSet::default(); spans.len()];
-    let mut by_id: HashMap<&[u8], Vec<usize>> = HashMap::with_capacity(spans.len());
-    for (at, span) in spans.iter().enumerate() {
-        by_id.entry(&span.span_id).or_default().push(at);
-    }
-    if by_id.values().any(|same| same.len() > SHARED_ID_MAX) {
+    let mut by_id: Vec<(u64, usize)> = spans.iter().map(|span| span.span_id).zip(0..).collect();
+    by_id.sort_unstable();
+    if by_id.chunk_by(|one, next| one.0 == next.0).any(|same| same.len() > SHARED_ID_MAX) {
         return sets;
     }
-    let mut children = vec![Vec::new(); spans.len()];
-    for (at, span) in spans.iter().enumerate().filter(|(_, span)| !span.parent_span_id.is_empty()) {
-        let candidates = by_id.get(&*span.parent_span_id).map_or(&[][..], Vec::as_slice);
-        if let Some(parent) = parent_of(span, candidates, spans) {
-            children[parent].push(at);
-        }
+    // Each parent with each of its children.
+    let mut children: Vec<(usize, usize)> = Vec::with_capacity(spans.len());
+    for (at, span) in spans.iter().enumerate() {
+        let Some(id) = span.parent_span_id else { continue };
+        let first = by_id.partition_point(|it| it.0 < id);
+        let candidates = &by_id[first..by_id.partition_point(|it| it.0 <= id)];
+        children.extend(parent_of(span, candidates, spans).map(|parent| (parent, at)));
     }
+    children.sort_unstable();
+    let first_child = |span: usize| children.partition_point(|it| it.0 < span);
     let mut count = 0;
     let mut next = || {
         count += 1;
         count
     };
-    // The open spans, each with the number of its children that were visited.
+    // The open spans, each with the position of its next child in `children`.
     let mut open: Vec<(usize, usize)> = Vec::new();
-    for (root, _) in spans.iter().enumerate().filter(|(_, span)| span.parent_span_id.is_empty()) {
+    for (root, _) in spans.iter().enumerate().filter(|(_, span)| span.parent_span_id.is_none()) {
         sets[root] = NestedSet { left: next(), right: 0, parent: ROOT };
-        open.push((root, 0));
-        while let Some((span, visited)) = open.last_mut() {
+        open.push((root, first_child(root)));
+        while let Some((span, next_child)) = open.last_mut() {
             let span = *span;
-            if let Some(&child) = children[span].get(*visited) {
-                *visited += 1;
+            if let Some(&(_, child)) = children.get(*next_child).filter(|it| it.0 == span) {
+                *next_child += 1;
                 sets[child] = NestedSet { left: next(), right: 0, parent: sets[span].left };
-                open.push((child, 0));
+                open.push((child, first_child(child)));
             } else {
                 sets[span].right = next();
                 open.pop();
@@ -66,12 +66,16 @@ pub(super) fn nested_sets(spans: &[&Span]) -> Vec<NestedSet> {
 
 /// Returns the parent of `span` among the spans with the id of its parent. If there are two, the
 /// parent of a server span is the client span, and that of any other span is the server span.
-fn parent_of(span: &Span, candidates: &[usize], spans: &[&Span]) -> Option<usize> {
+fn parent_of(
+    span: &SpanOutline,
+    candidates: &[(u64, usize)],
+    spans: &[SpanOutline],
+) -> Option<usize> {
     let wanted =
         if span.kind == SpanKind::Server as i32 { SpanKind::Client } else { SpanKind::Server };
     match candidates {
-        [only] => Some(*only),
-        several => several.iter().copied().find(|&at| spans[at].kind == wanted as i32),
+        [(_, only)] => Some(*only),
+        several => several.iter().map(|it| it.1).find(|&at| spans[at].kind == wanted as i32),
     }
 }
 
@@ -79,13 +83,19 @@ fn parent_of(span: &Span, candidates: &[usize], spans: &[&Span]) -> Option<usize
 mod tests {
     use super::*;
 
-    fn span(id: u8, parent: u8, kind: SpanKind) -> Span {
-        let parent_span_id = if parent == 0 { Vec::new() } else { vec![parent] };
-        Span { span_id: vec![id], parent_span_id, kind: kind as i32, ..Span::default() }
+    fn span(id: u64, parent: u64, kind: SpanKind) -> SpanOutline {
+        SpanOutline {
+            span_id: id,
+            parent_span_id: (parent != 0).then_some(parent),
+            kind: kind as i32,
+            status_code: 0,
+            start_unix_nano: 0,
+            end_unix_nano: 0,
+        }
     }
 
-    fn check(spans: &[Span], expected: &[(i32, i32, i32)]) {
-        let sets = nested_sets(&spans.iter().collect::<Vec<_>>());
+    fn check(spans: &[SpanOutline], expected: &[(i32, i32, i32)]) {
+        let sets = nested_sets(spans);
         let sets: Vec<_> = sets.iter().map(|set| (set.left, set.right, set.parent)).collect();
         assert_eq!(sets, expected);
     }
