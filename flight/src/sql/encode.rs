@@ -38,8 +38,8 @@ use super::{
 /// The gRPC metadata key that requests compressed batches.
 pub(crate) const COMPRESSION_KEY: &str = "x-skein-compression";
 
-/// The approximate size of a message. Many clients refuse messages of more than 4 MiB.
-const MESSAGE_BYTES: usize = 2 << 20;
+/// The most bytes of values in a message. Many clients refuse messages of more than 4 MiB.
+const MESSAGE_BYTES: usize = 3 << 20;
 
 /// The form in which a client wants its batches.
 #[derive(Debug, Clone, Default)]
@@ -93,11 +93,14 @@ impl Encoding {
                     .boxed()
             }
         };
+        // The library would count dictionaries and the whole buffers of slices. It then cuts wide rows
+        // into many small messages, each of which costs time per column.
+        let batches = in_pieces(batches, MESSAGE_BYTES, |batch| Repeats::Views.batch_bytes(batch));
         let encoder = FlightDataEncoderBuilder::new()
             .with_schema(schema)
             .with_options(self.options)
             .with_dictionary_handling(DictionaryHandling::Resend)
-            .with_max_flight_data_size(MESSAGE_BYTES)
+            .with_max_flight_data_size(usize::MAX)
             .build(batches.map(|batch| {
                 batch.map_err(|error| FlightError::Tonic(Box::new(client_status(&error))))
             }));

@@ -65,6 +65,13 @@ impl ColumnType {
         }
     }
 
+    /// Works like [`holds`](Self::holds), but does not copy a string for a column of strings.
+    fn holds_stored(self, value: &StoredValue<'_>) -> bool {
+        let is_string = matches!(value, StoredValue::Encoded(Some(message))
+            if matches!(wire::AnyValue::parse(message), Ok(wire::AnyValue::String(_))));
+        is_string && self.holds_all(AttributeType::String) || self.holds(value.query_value())
+    }
+
     /// Returns true if a column of this type holds all values of the stored type `stored`.
     fn holds_all(self, stored: AttributeType) -> bool {
         matches!(
@@ -133,7 +140,7 @@ impl<'a> Pairs<'a> {
             self.column_name.clear();
             self.column_name.extend([prefix, &key]);
             let column = table.columns.get(&self.column_name);
-            if !column.is_some_and(|column| column.holds(value.query_value())) {
+            if !column.is_some_and(|column| column.holds_stored(&value)) {
                 out.push(',');
                 json::string(&self.column_name, out);
                 out.push(':');

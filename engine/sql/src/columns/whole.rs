@@ -20,7 +20,7 @@ use skein_eval::{ColumnNeeds, Frame};
 use skein_proto::otlp::trace::v1::Span;
 use skein_source::SourceRef;
 use skein_spans::{
-    otlp::assemble::TraceAssembler,
+    otlp::reader::{SpanBuffer, SpanReader},
     schema::{Column, RareField},
 };
 
@@ -34,13 +34,8 @@ use crate::arrays::dictionary;
 const KINDS: [&str; 6] = ["unspecified", "internal", "server", "client", "producer", "consumer"];
 const STATUSES: [&str; 3] = ["unset", "ok", "error"];
 
-/// The number of spans that exist as OTLP messages at a time.
-const ASSEMBLED_ROWS: usize = 512;
-
-/// The stored columns without which no span can be assembled.
-const SKELETON: [Column; 11] = [
-    Column::TraceIdHigh,
-    Column::TraceIdLow,
+/// The stored columns without which no span can be read.
+const SKELETON: [Column; 9] = [
     Column::SpanId,
     Column::ParentSpanId,
     Column::ParentDistance,
@@ -218,47 +213,47 @@ impl SpanField {
         let (source, rows) = (frame.source(), selection.rows(frame.len()));
         let (stored, mut strings) = (self.stored_in(source), Strings::default());
         if stored.is_empty() {
-            let empty = Span::default();
+            let mut empty = Span::default();
             for _ in 0..rows.len() {
-                strings.append(frame, |out| self.write(&empty, out))?;
+                strings.append(frame, |out| self.write(&mut empty, out))?;
             }
             return Ok(Arc::new(strings.builder.finish()));
         }
-        let (batch, memory) = (batch_of(frame, stored)?, frame.scratch_memory());
-        for rows in rows.values().chunks(ASSEMBLED_ROWS) {
+        let batch = batch_of(frame, stored)?;
+        let first = rows.values().iter().min().map_or(0, |&first| first as usize);
+        let reader = SpanReader::new(&batch, source.schema(), first..selection.end(frame.len()))?;
+        let memory = frame.scratch_memory();
+        memory.grow(reader.memory_bytes())?;
+        let mut buffer = SpanBuffer::default();
+        for rows in rows.values().chunks(stop::ROWS_BETWEEN_CHECKS) {
             stop::check()?;
-            let mut assembler = TraceAssembler::within(&memory);
-            let rows = rows.iter().map(|&row| row as usize);
-            assembler.add(&batch, rows, source.schema(), source.resources(), source.scopes())?;
-            let scopes = assembler.finish().into_iter().flat_map(|resource| resource.scope_spans);
-            for span in scopes.flat_map(|scope| scope.spans) {
-                strings.append(frame, |out| self.write(&span, out))?;
+            for &row in rows {
+                let span = reader.read(row as usize, &mut buffer)?;
+                strings.append(frame, |out| self.write(span, out))?;
             }
         }
         Ok(Arc::new(strings.builder.finish()))
     }
 
     /// Writes the field of `span`. Returns None if it is null.
-    fn write(self, span: &Span, out: &mut String) -> Option<()> {
+    fn write(self, span: &mut Span, out: &mut String) -> Option<()> {
         match self {
             Self::Parent if span.parent_span_id.is_empty() => return None,
             Self::Parent => json::hex(&span.parent_span_id, out),
             Self::StatusMessage => out.push_str(&span.status.as_ref()?.message),
             Self::TraceState => out.push_str(&span.trace_state),
-            Self::Attributes => json::attributes(&span.attributes, out),
-            Self::Events => json::array(&span.events, json::event, out),
-            Self::Links => json::array(&span.links, json::link, out),
+            Self::Attributes => json::attributes(&mut span.attributes, out),
+            Self::Events => json::array(&mut span.events, json::event, out),
+            Self::Links => json::array(&mut span.links, json::link, out),
         }
         Some(())
     }
 }
 
-/// Returns the skeleton and the `stored` columns of `frame` as input for the assembler.
+/// Returns the skeleton and the `stored` columns of `frame` as input for the reader.
 fn batch_of(frame: &Frame, stored: Vec<Column>) -> Result<RecordBatch> {
     let name = |column: Column| frame.source().schema().field(column, &[]).name().clone();
-    // The assembler groups spans by resource and scope. With a single group, rows keep their order.
-    let first: ArrayRef = Arc::new(Int32Array::from(vec![0; frame.len()]));
-    let mut arrays = vec![(name(Column::Resource), first.clone()), (name(Column::Scope), first)];
+    let mut arrays: Vec<(String, ArrayRef)> = Vec::new();
     let further = stored.into_iter().filter(|column| !SKELETON.contains(column));
     for column in SKELETON.into_iter().chain(further) {
         let array = match (column, frame.loaded_events()) {
@@ -291,10 +286,10 @@ impl SharedField {
                 table.scope(id).map(|it| (it.attributes, it.dropped_attributes_count, Vec::new()))
             };
             is_null.push(self == Self::Attributes && message.is_none());
-            let (attributes, dropped, entities) = message.unwrap_or_default();
+            let (mut attributes, dropped, entities) = message.unwrap_or_default();
             strings.append(frame, |out| {
                 match self {
-                    Self::Attributes => json::attributes(&attributes, out),
+                    Self::Attributes => json::attributes(&mut attributes, out),
                     Self::EntityRefs => json::array(&entities, json::entity_ref, out),
                     Self::SchemaUrl => out.push_str(&String::from_utf8_lossy(table.schema_url(id))),
                     Self::DroppedAttributes => counts.push(i64::from(dropped)),

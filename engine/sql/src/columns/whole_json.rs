@@ -42,9 +42,13 @@ pub(super) fn string(text: &str, out: &mut String) {
     out.push('"');
 }
 
-pub(super) fn array<T>(items: &[T], write: fn(&T, &mut String), out: &mut String) {
+pub(super) fn array<T>(
+    items: impl IntoIterator<Item = T>,
+    write: impl Fn(T, &mut String),
+    out: &mut String,
+) {
     out.push('[');
-    for (at, item) in items.iter().enumerate() {
+    for (at, item) in items.into_iter().enumerate() {
         if at > 0 {
             out.push(',');
         }
@@ -54,15 +58,14 @@ pub(super) fn array<T>(items: &[T], write: fn(&T, &mut String), out: &mut String
 }
 
 /// Writes attributes sorted by key, so that the result does not depend on the layout of a block.
-pub(super) fn attributes(pairs: &[KeyValue], out: &mut String) {
-    let mut sorted: Vec<&KeyValue> = pairs.iter().collect();
-    sorted.sort_by(|one, other| one.key.cmp(&other.key));
-    object(sorted.into_iter(), out);
+pub(super) fn attributes(pairs: &mut [KeyValue], out: &mut String) {
+    pairs.sort_by(|one, other| one.key.cmp(&other.key));
+    object(pairs, out);
 }
 
-fn object<'a>(pairs: impl Iterator<Item = &'a KeyValue>, out: &mut String) {
+fn object(pairs: &[KeyValue], out: &mut String) {
     out.push('{');
-    for (at, pair) in pairs.enumerate() {
+    for (at, pair) in pairs.iter().enumerate() {
         out.push_str(if at > 0 { ",\"" } else { "\"" });
         if pair.key.starts_with('$') {
             out.push('$');
@@ -94,7 +97,7 @@ fn value(any: &AnyValue, out: &mut String) {
         }
         Some(Value::DoubleValue(number)) => put(format_args!(r#"{{"$double":"{number}"}}"#), out),
         Some(Value::ArrayValue(list)) => array(&list.values, value, out),
-        Some(Value::KvlistValue(map)) => object(map.values.iter(), out),
+        Some(Value::KvlistValue(map)) => object(&map.values, out),
         Some(Value::BytesValue(bytes)) => {
             out.push_str(r#"{"$bytes":""#);
             hex(bytes, out);
@@ -104,26 +107,26 @@ fn value(any: &AnyValue, out: &mut String) {
 }
 
 /// Writes the last fields of an event or link.
-fn end_entry(pairs: &[KeyValue], dropped: u32, out: &mut String) {
+fn end_entry(pairs: &mut [KeyValue], dropped: u32, out: &mut String) {
     out.push_str(r#","attributes":"#);
     attributes(pairs, out);
     put(format_args!(r#","dropped_attributes_count":{dropped}}}"#), out);
 }
 
-pub(super) fn event(event: &Event, out: &mut String) {
+pub(super) fn event(event: &mut Event, out: &mut String) {
     put(format_args!(r#"{{"time_unix_nano":{},"name":"#, event.time_unix_nano as i64), out);
     string(&event.name, out);
-    end_entry(&event.attributes, event.dropped_attributes_count, out);
+    end_entry(&mut event.attributes, event.dropped_attributes_count, out);
 }
 
-pub(super) fn link(link: &Link, out: &mut String) {
+pub(super) fn link(link: &mut Link, out: &mut String) {
     out.push_str(r#"{"trace_id":""#);
     hex(&link.trace_id, out);
     out.push_str(r#"","span_id":""#);
     hex(&link.span_id, out);
     put(format_args!(r#"","flags":{},"trace_state":"#, link.flags), out);
     string(&link.trace_state, out);
-    end_entry(&link.attributes, link.dropped_attributes_count, out);
+    end_entry(&mut link.attributes, link.dropped_attributes_count, out);
 }
 
 pub(super) fn entity_ref(entity: &EntityRef, out: &mut String) {
