@@ -1,7 +1,21 @@
 //! Converts OTLP JSON logs to protobuf, by the same rules as traces. The messages here have only the fields
 //! that [`convert`](crate::foreign::logs::convert) reads.
 
-use super::*;
+use bytes::Bytes;
+use prost::Message;
+use skein_base::error::Result;
+use skein_proto::otlp::{
+    common::v1::{AnyValue, KeyValue},
+    resource::v1::Resource,
+};
+
+use super::{
+    convert,
+    messages::{
+        ANY_VALUE, DROPPED_ATTRIBUTES, Field, KEY_VALUE, Kind, RESOURCE, Role, SPAN_ID, Schema,
+        TIME, TRACE_ID,
+    },
+};
 use crate::foreign::logs::severity_of;
 
 #[derive(Clone, PartialEq, Message)]
@@ -54,44 +68,66 @@ pub struct LogRecord {
     pub event_name: String,
 }
 
-struct SeverityNumber;
-
-impl Named for SeverityNumber {
-    /// Reads names such as `SEVERITY_NUMBER_WARN2`.
-    fn number(name: &str) -> Option<i32> {
-        let name = name.to_ascii_lowercase();
-        match name.strip_prefix("severity_number_").unwrap_or(&name).as_bytes() {
-            b"unspecified" => Some(0),
-            [name @ .., step @ b'2'..=b'4'] => Some(severity_of(name)? + i32::from(step - b'1')),
-            name => severity_of(name),
-        }
+/// Reads names such as `SEVERITY_NUMBER_WARN2`.
+fn severity_number(name: &str) -> Option<i32> {
+    let name = name.to_ascii_lowercase();
+    match name.strip_prefix("severity_number_").unwrap_or(&name).as_bytes() {
+        b"unspecified" => Some(0),
+        [name @ .., step @ b'2'..=b'4'] => Some(severity_of(name)? + i32::from(step - b'1')),
+        name => severity_of(name),
     }
 }
 
-message!(ExportLogsServiceRequest { "resourceLogs" "resource_logs" => resource_logs: List<ResourceLogs> });
-message!(ResourceLogs {
-    "resource" => resource: Maybe<Resource>,
-    "scopeLogs" "scope_logs" "instrumentationLibraryLogs" "instrumentation_library_logs" => scope_logs: List<ScopeLogs>,
-});
-message!(ScopeLogs { "logRecords" "log_records" => log_records: List<LogRecord> });
-message!(LogRecord {
-    "timeUnixNano" "time_unix_nano" => time_unix_nano: Number<u64>,
-    "severityNumber" "severity_number" => severity_number: Enum<SeverityNumber>,
-    "severityText" "severity_text" => severity_text: Text,
-    "body" => body: Maybe<AnyValue>,
-    "attributes" => attributes: List<KeyValue>,
-    "droppedAttributesCount" "dropped_attributes_count" => dropped_attributes_count: Number<u32>,
-    "flags" => flags: Number<u32>,
-    "traceId" "trace_id" => trace_id: Id<16>,
-    "spanId" "span_id" => span_id: Id<8>,
-    "observedTimeUnixNano" "observed_time_unix_nano" => observed_time_unix_nano: Number<u64>,
-    "eventName" "event_name" => event_name: Text,
-});
+static LOGS_REQUEST: Schema = Schema {
+    name: "ExportLogsServiceRequest",
+    role: Role::Plain,
+    fields: &[Field(1, &["resourceLogs", "resource_logs"], Kind::List(&RESOURCE_LOGS))],
+};
+
+static RESOURCE_LOGS: Schema = Schema {
+    name: "ResourceLogs",
+    role: Role::Plain,
+    fields: &[
+        Field(1, &["resource"], Kind::Message(&RESOURCE)),
+        Field(
+            2,
+            &[
+                "scopeLogs",
+                "scope_logs",
+                "instrumentationLibraryLogs",
+                "instrumentation_library_logs",
+            ],
+            Kind::List(&SCOPE_LOGS),
+        ),
+    ],
+};
+
+static SCOPE_LOGS: Schema = Schema {
+    name: "ScopeLogs",
+    role: Role::Plain,
+    fields: &[Field(2, &["logRecords", "log_records"], Kind::List(&LOG_RECORD))],
+};
+
+static LOG_RECORD: Schema = Schema {
+    name: "LogRecord",
+    role: Role::Plain,
+    fields: &[
+        Field(1, TIME, Kind::Time),
+        Field(2, &["severityNumber", "severity_number"], Kind::Enum(severity_number)),
+        Field(3, &["severityText", "severity_text"], Kind::Text),
+        Field(5, &["body"], Kind::Message(&ANY_VALUE)),
+        Field(6, &["attributes"], Kind::List(&KEY_VALUE)),
+        Field(7, DROPPED_ATTRIBUTES, Kind::Count),
+        Field(8, &["flags"], Kind::Flags),
+        Field(9, TRACE_ID, Kind::Id(16)),
+        Field(10, SPAN_ID, Kind::Id(8)),
+        Field(11, &["observedTimeUnixNano", "observed_time_unix_nano"], Kind::Time),
+        Field(12, &["eventName", "event_name"], Kind::Text),
+    ],
+};
 
 /// Converts `body`, an OTLP JSON `ExportLogsServiceRequest`, to protobuf. Errors: `Invalid`, with line and
 /// column.
 pub fn to_protobuf(body: &[u8]) -> Result<Bytes> {
-    let Json(request): Json<ExportLogsServiceRequest> = serde_json::from_slice(&prepared(body))
-        .map_err(|error| Error::invalid("malformed OTLP JSON").with_source(error))?;
-    Ok(request.encode_to_vec().into())
+    convert(body, &LOGS_REQUEST)
 }

@@ -3,7 +3,20 @@
 #![allow(clippy::unwrap_used)]
 
 use proptest::{collection::vec, option, prelude::*};
+use prost::Message;
 use serde_json::{Value as JsonValue, json};
+use skein_proto::otlp::{
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{
+        AnyValue, ArrayValue, EntityRef, InstrumentationScope, KeyValue, KeyValueList,
+        any_value::Value,
+    },
+    resource::v1::Resource,
+    trace::v1::{
+        ResourceSpans, ScopeSpans, Span, Status,
+        span::{Event, Link},
+    },
+};
 
 use super::*;
 
@@ -214,6 +227,22 @@ fn null_and_unknown_fields_are_absent() {
         ExportTraceServiceRequest::default()
     );
     assert_eq!(read(&json!({})).unwrap(), ExportTraceServiceRequest::default());
+}
+
+#[test]
+fn the_last_of_a_repeated_field_counts_and_large_fractions_are_exact() {
+    let fields = r#""name":"a","attributes":[{"key":"old"}],"status":{"code":2},"name":null,
+        "attributes":[{"value":{"stringValue":"x","intValue":0,"boolValue":null},"key":"new"}],
+        "status":{"message":"m"},"startTimeUnixNano":1.655312378954787e18"#;
+    let body = format!(r#"{{"resourceSpans":[{{"scopeSpans":[{{"spans":[{{{fields}}}]}}]}}]}}"#);
+    let value = Some(AnyValue { value: Some(Value::IntValue(0)) });
+    let expected = Span {
+        attributes: vec![KeyValue { key: "new".into(), value, ..KeyValue::default() }],
+        status: Some(Status { message: "m".into(), code: 0 }),
+        start_time_unix_nano: 1_655_312_378_954_787_000,
+        ..Span::default()
+    };
+    assert_eq!(read_text(&body).unwrap().resource_spans[0].scope_spans[0].spans, [expected]);
 }
 
 #[test]
@@ -463,7 +492,9 @@ proptest! {
 
     #[test]
     fn any_request_comes_back_equal(request in any_request()) {
-        prop_assert_eq!(read(&encode(&request)).unwrap(), request);
+        let converted = to_protobuf(encode(&request).to_string().as_bytes()).unwrap();
+        prop_assert_eq!(&ExportTraceServiceRequest::decode(converted.clone()).unwrap(), &request);
+        prop_assert_eq!(converted, request.encode_to_vec());
     }
 
     #[test]
