@@ -12,7 +12,9 @@
 //! ```
 //!
 //! If the disk is slow, each sync serves more records, so the number of requests per second stays
-//! high.
+//! high. A sync costs more CPU than a small request, so the writer also waits up to 2 ms for as many
+//! records as there were concurrent senders at the last sync. A single sender never waits, nor does a
+//! large record.
 //!
 //! Invariant WAL-1: after any crash, a replay returns every record whose append was acknowledged.
 //! With [`SyncMode::Always`] this includes a crash of the machine. Invariant WAL-2: a record whose
@@ -195,6 +197,12 @@ impl fmt::Debug for WalState {
 /// While the disk refuses records, the server's log says so each time this has passed.
 const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 
+/// The longest that the writer waits for further records before a sync.
+const GROUP_WAIT_MAX: Duration = Duration::from_millis(2);
+
+/// A batch of this size is worth a sync of its own.
+const GROUP_BYTES: usize = 64 << 10;
+
 /// The segment that receives the next batch.
 struct Active {
     id: SegmentId,
@@ -211,7 +219,17 @@ struct Active {
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Append>,
+    waiting_bytes: usize,
+    /// The number of appends that were under way at the end of the last sync.
+    senders: usize,
     closed: bool,
+}
+
+impl Queue {
+    /// Returns true if it does not pay to wait for further records.
+    fn has_whole_group(&self) -> bool {
+        self.waiting.len() >= self.senders || self.waiting_bytes >= GROUP_BYTES || self.closed
+    }
 }
 
 struct Append {
@@ -373,15 +391,19 @@ impl Wal {
             shared.bytes.clone().acquire_many_owned(bytes).await.map_err(closed)?,
         ];
         let (done, answer) = oneshot::channel();
-        {
+        let wakes_writer = {
             let mut queue = shared.queue.lock();
             if queue.closed {
                 return Err(closed(()));
             }
+            queue.waiting_bytes += record.payload_bytes;
             queue.waiting.push_back(Append { record, done, _permits: permits });
-        }
+            queue.waiting.len() == 1 || queue.has_whole_group()
+        };
         shared.metrics.queue_records.inc();
-        shared.arrived.notify_one();
+        if wakes_writer {
+            shared.arrived.notify_one();
+        }
         answer.await.map_err(closed)?
     }
 
@@ -479,6 +501,10 @@ impl WalState {
                 let mut active = self.active.lock();
                 let written = self.write_batch(&mut active, &batch);
                 drop(active);
+                if self.settings.sync == SyncMode::Always {
+                    let mut queue = self.queue.lock();
+                    queue.senders = batch.len() + queue.waiting.len();
+                }
                 self.log_refusals(&written, &mut logged_at);
                 self.answer(&mut batch, written);
             }
@@ -511,6 +537,8 @@ impl WalState {
                 self.arrived.wait(&mut queue);
             }
         }
+        self.arrived.wait_while_for(&mut queue, |queue| !queue.has_whole_group(), GROUP_WAIT_MAX);
+        queue.waiting_bytes = 0;
         batch.extend(queue.waiting.drain(..));
         self.metrics.queue_records.sub(batch.len() as i64);
         queue.closed
