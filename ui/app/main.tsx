@@ -30,6 +30,7 @@ const PAGES: [Page, string][] = [
   ["live", "Live"],
   ["sql", "SQL"],
   ["rules", "Rules"],
+  ["usage", "Usage"],
   ["engine", "Engine"],
   // It is the last, because it appears only after an answer of the server and must not move the others.
   ["models", "Models"],

@@ -7,6 +7,7 @@ import moreSheet from "./more.css";
 import rulesSheet from "./rules/rules.css";
 import detailsSheet from "./trace/details.css";
 import type { Page } from "./url.ts";
+import usageSheet from "./usage/usage.css";
 import { Engine } from "./views/engine.tsx";
 import { Live } from "./views/live.tsx";
 import { Metrics } from "./views/metrics.tsx";
@@ -16,6 +17,7 @@ import { ServiceView } from "./views/service.tsx";
 import { Services } from "./views/services.tsx";
 import { Sql } from "./views/sql.tsx";
 import { TraceView } from "./views/trace.tsx";
+import { Usage } from "./views/usage.tsx";
 import viewsSheet from "./views.css";
 
 export const VIEWS: Partial<Record<Page, ComponentType>> = {
@@ -26,12 +28,13 @@ export const VIEWS: Partial<Record<Page, ComponentType>> = {
   live: Live,
   sql: Sql,
   rules: Rules,
+  usage: Usage,
   engine: Engine,
   models: Models,
 };
 
 // The styles of these views come with their script. The page's policy forbids style elements, but not adopted sheets.
-for (const text of [viewsSheet, moreSheet, detailsSheet, modelsSheet, rulesSheet]) {
+for (const text of [viewsSheet, moreSheet, detailsSheet, modelsSheet, rulesSheet, usageSheet]) {
   const sheet = new CSSStyleSheet();
   sheet.replaceSync(text);
   document.adoptedStyleSheets.push(sheet);

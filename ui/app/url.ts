@@ -1,7 +1,18 @@
 // The URL is the state of the page. `parse` and `print` are inverse to each other.
 
 /** The pages whose paths are their names. */
-const NAMED = ["search", "metrics", "services", "service", "live", "sql", "rules", "engine", "models"] as const;
+const NAMED = [
+  "search",
+  "metrics",
+  "services",
+  "service",
+  "live",
+  "sql",
+  "rules",
+  "usage",
+  "engine",
+  "models",
+] as const;
 
 export type Page = "home" | "trace" | (typeof NAMED)[number];
 

@@ -557,6 +557,7 @@ test("text of others stays text", async () => {
     `/ui/search?as=flame&q=${encodeURIComponent("{ span.plain != nil }")}`,
     `/ui/live?q=${encodeURIComponent("{ span.plain != nil }")}`,
     `/ui/sql?q=${encodeURIComponent(`SELECT name, "span.plain" FROM spans WHERE "span.plain" IS NOT NULL`)}`,
+    "/ui/usage?by=name",
     "/ui/engine?tab=attributes",
     "/ui/engine?tab=queries",
   ];
@@ -774,6 +775,17 @@ test("spans are shown as they arrive, and stay where they are once one reads the
   await page.waitForURL(/\/ui\/trace\//);
 });
 
+test("a row of Usage offers the rule that drops it, with its saving", async () => {
+  await open("/ui/usage");
+  await page.getByRole("button", { name: "Drop pricing…" }).click();
+  const rule = page.getByRole("region", { name: "Rule" });
+  await rule.getByText(/would save about/).waitFor();
+  assert.match(await rule.locator("pre").textContent(), /drop_span, filter: '\{ resource.service.name = "pricing" \}'/);
+  await page.getByRole("button", { name: "Attribute key" }).click();
+  await page.getByRole("cell", { name: "span.feature.price_engine", exact: true }).waitFor();
+  assert.equal(await rule.count(), 0);
+});
+
 test("the engine says whether its blocks are indexed", async () => {
   await open("/ui/engine?tab=blocks");
   await page.getByText(/All blocks are indexed|not indexed yet|no block has been flushed/).waitFor();
@@ -956,6 +968,7 @@ test("all pages are accessible in light and dark colours, and on a phone", async
     [`/ui/service?name=billing&${AROUND_BILLING}`, ".timeplot"],
     ["/ui/live", ".live-charts"],
     ["/ui/sql", ".sheet-row"],
+    ["/ui/usage?drop=pricing", ".drop-rule [role=status] b"],
     ["/ui/engine", ".gauges"],
     ["/ui/engine?tab=attributes", "tbody tr"],
     ["/ui/engine?tab=queries", "tbody tr"],

@@ -1,0 +1,160 @@
+// Usage: who fills the store, and the ingestion rule that would drop a row.
+
+import { useEffect } from "preact/hooks";
+import { type Row, sql } from "../ask/api.ts";
+import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
+import { bytes } from "../parts/progress.tsx";
+import { type Column, Table } from "../parts/table.tsx";
+import { Tabs } from "../parts/tabs.tsx";
+import { Take } from "../parts/take.tsx";
+import { adjust, usePlace, useRange } from "../place.ts";
+import { columns as attributes } from "../search/complete.ts";
+import { count, percent, type Range } from "../time.ts";
+import { DropRule } from "../usage/drop.tsx";
+import { ROWS_MAX, tableStatement, usageStatement } from "../usage/statements.ts";
+
+const GROUPINGS: [string, string][] = [
+  ["service", "Service"],
+  ["name", "Span name"],
+  ["attribute", "Attribute key"],
+];
+
+export function Usage() {
+  const { by = "service" } = usePlace().params;
+  const within = useRange();
+  const known = GROUPINGS.find(([key]) => key === by);
+  useEffect(() => {
+    document.title = "Usage · Skein";
+  }, []);
+  return (
+    <div class="page usage">
+      <h1 class="hidden">Usage</h1>
+      <div class="facts-bar">
+        <Tabs label="Group by" options={GROUPINGS} chosen={by} choose={groupBy} />
+        <OtherGrouping value={known ? "" : by} />
+        <span class="grow" />
+        <Take statement={() => usageStatement(by, within)} name="usage" />
+      </div>
+      <Report key={by} by={by} heading={known?.[1] ?? by} within={within} />
+    </div>
+  );
+}
+
+function groupBy(by: string) {
+  adjust({ by: by === "service" ? "" : by, drop: "" });
+}
+
+/** A field for any attribute of resources or spans. */
+function OtherGrouping({ value }: { value: string }) {
+  const known = useLoad(() => attributes(), []).data ?? [];
+  const names = new Set(known.filter(({ scope }) => scope === "resource").map(({ key }) => `resource.${key}`));
+  return (
+    <form
+      class="field"
+      onSubmit={(event) => {
+        event.preventDefault();
+        groupBy(String(new FormData(event.currentTarget).get("by")).trim());
+      }}
+    >
+      <input
+        key={value}
+        name="by"
+        list="groupings"
+        defaultValue={value}
+        aria-label="Group by an attribute"
+        placeholder="Or an attribute: resource.team"
+        spellcheck={false}
+        autocomplete="off"
+        onInput={({ currentTarget }) => names.has(currentTarget.value) && groupBy(currentTarget.value)}
+      />
+      <datalist id="groupings">
+        {[...names].map((name) => (
+          <option key={name} value={name} />
+        ))}
+      </datalist>
+    </form>
+  );
+}
+
+function figure(key: string, name: string, show: (value: number) => string, kind = ""): Column<Row> {
+  const value = (row: Row) => Number(row[key]);
+  return { key, name, kind, isNumber: true, value, cell: (row) => show(value(row)) };
+}
+
+function Report({ by, heading, within }: { by: string; heading: string; within: Range }) {
+  const { drop } = usePlace().params;
+  const load = useLoad((signal) => sql(tableStatement(by, within), signal), [by, within]);
+  const rows = load.data;
+  if (!rows) return <LoadStatus load={load} />;
+  if (rows.length === 0) return <p class="notice quiet">No spans in this time range.</p>;
+  const [totals] = rows;
+  const nameOf = (row: Row) => String(row.value ?? (by === "attribute" ? "(ids, times and names)" : "(none)"));
+  const dropped = rows.find((row) => row.rule !== null && row.value === drop);
+  const columns: Column<Row>[] = [
+    { key: "value", name: heading, value: nameOf, cell: nameOf, tone: (row) => (row.value === null ? "quiet" : "") },
+    figure("spans", "Spans", count, "minor"),
+    figure("received_bytes", "Received", bytes, "minor"),
+    figure("stored_bytes", "Stored", bytes),
+    {
+      key: "share",
+      name: "Share",
+      isNumber: true,
+      cell: (row) => (
+        <>
+          <meter value={Number(row.share)} aria-hidden="true" />
+          {percent(Number(row.share))}
+        </>
+      ),
+    },
+    {
+      key: "rule",
+      name: "Rule",
+      cell: (row) =>
+        row.rule && row.value ? (
+          <button
+            class="link"
+            type="button"
+            aria-label={`Drop ${row.value}…`}
+            onClick={() => adjust({ drop: String(row.value) })}
+          >
+            Drop…
+          </button>
+        ) : null,
+    },
+  ];
+  return (
+    <>
+      <LoadStatus load={load} />
+      <p {...marked(load, "facts-bar")} role="status">
+        <span>
+          <b>{bytes(Number(totals.all_stored))}</b> stored, with indexes and catalog, of{" "}
+          {bytes(Number(totals.all_received))} received
+        </span>
+      </p>
+      {dropped && (
+        <DropRule
+          key={drop}
+          name={nameOf(dropped)}
+          rule={String(dropped.rule)}
+          within={within}
+          close={() => adjust({ drop: "" })}
+        />
+      )}
+      <section {...marked(load, "card list")} aria-label="Usage">
+        <Table
+          label="Usage, table"
+          columns={columns}
+          rows={rows}
+          keyOf={(row) => JSON.stringify(row.value)}
+          order="-stored_bytes"
+        />
+      </section>
+      <p class="hint">
+        The rows are estimates{totals.sampled ? " from a sample" : ""}.
+        {Number(totals.live_spans) > 0 &&
+          ` ${count(Number(totals.live_spans))} spans are not flushed yet, and have no stored bytes.`}
+        {Number(totals.all_rows) > ROWS_MAX && ` The table has the largest ${count(ROWS_MAX)} rows. Export to get all.`}
+      </p>
+    </>
+  );
+}
