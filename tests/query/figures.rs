@@ -117,7 +117,13 @@ fn request_with_calls(number: u64) -> Vec<Step> {
             .with("db.name", ["orders", "users"][number as usize % 2]),
         call("GET").with("server.address", "10.0.0.7").failing(is_refused).lasting(9),
     ];
-    if !is_refused {
+    if is_refused {
+        // Only the second socket fails without a client span of its own.
+        let socket = |host: &str| {
+            Step::new(1, "web", "tcp.connect", INTERNAL).with("net.peer.name", host).failing(true)
+        };
+        steps.extend([socket("localhost").with("net.peer.port", 5432), socket("mail")]);
+    } else {
         steps.push(Step::new(11, "cart", "GET /cart", SERVER));
     }
     steps
@@ -136,6 +142,7 @@ fn each_peer_is_one_node_and_its_search_finds_its_calls() {
             ["es", "database", 40, 0],
             ["localhost:5432", "database", 40, 10],
             ["localhost:6379", "database", 40, 0],
+            ["mail", "virtual_node", 10, 10],
             ["orders", "database", 20, 0],
             ["users", "database", 20, 0],
         ]);

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use skein_base::conventions::{DATABASE_SYSTEM, PORT, TargetForm, URL, peer_keys};
-use skein_summary::calls::Address;
+use skein_base::conventions::{
+    DATABASE_SYSTEM, PEER_NAME, PORT, SERVER_ADDRESS, TargetForm, URL, peer_keys,
+};
+use skein_summary::calls::{Address, Role};
 use skein_traceql::{escaped, quoted};
 
 const FAILED: &str = " && status = error";
@@ -21,6 +23,8 @@ pub(super) struct EdgeCalls {
     /// The conditions for client spans of which only some are calls: to databases, and to hosts.
     databases: BTreeSet<String>,
     hosts: BTreeSet<String>,
+    /// The conditions for the spans of sockets that have failed to connect.
+    sockets: BTreeSet<String>,
 }
 
 fn service(name: &str) -> String {
@@ -69,6 +73,10 @@ impl EdgeCalls {
             terms.extend(PORT.map(|key| format!("span.{key} = nil")));
         } else if is_shared {
             terms.push(format!("span.{port_key} = {port}"));
+        }
+        if address.role == Role::Refused {
+            self.sockets.insert(terms.join(" && "));
+            return;
         }
         if (is_shared || has_others) && system.is_empty() {
             terms.extend(DATABASE_SYSTEM.map(|key| format!("span.{key} = nil")));
@@ -125,10 +133,18 @@ impl EdgeCalls {
 
     /// Returns the searches for the client spans that no span has answered.
     fn of_caller(&self, client: &str, outcome: &str) -> Vec<String> {
-        let spans = |conditions: &BTreeSet<String>| {
+        let of_kind = |kind: &str, conditions: &BTreeSet<String>, outcome: &str| {
             let peer = (!conditions.is_empty()).then(|| any_of(conditions.iter().cloned()))?;
-            Some(format!("{{ {} && kind = client && {peer}{outcome} }}", service(client)))
+            Some(format!("{{ {} && kind = {kind} && {peer}{outcome} }}", service(client)))
         };
+        let spans = |conditions: &BTreeSet<String>| of_kind("client", conditions, outcome);
+        let refused = of_kind("internal", &self.sockets, FAILED).map(|sockets| {
+            let keys = [SERVER_ADDRESS, PEER_NAME].into_iter().chain(URL);
+            let unnamed = Vec::from_iter(keys.map(|key| format!("span.{key} = nil"))).join(" && ");
+            let own = [&self.plain, &self.databases, &self.hosts, &self.sockets];
+            let peer = any_of(own.into_iter().flatten().cloned().chain([unnamed]));
+            format!("{{ kind = client }} !> ({{ kind = client{FAILED} && {peer} }} !~ {sockets})")
+        });
         let database = client_with(&DATABASE_SYSTEM);
         let inner =
             format!("resource.service.name != {} || kind = server || ({database})", quoted(client));
@@ -136,6 +152,6 @@ impl EdgeCalls {
         let to_hosts = spans(&self.hosts).map(|it| {
             format!("{{ {database} }} !> ({{ {inner} || ({}) }} !<< {it})", client_with(&URL))
         });
-        [spans(&self.plain), to_databases, to_hosts].into_iter().flatten().collect()
+        [spans(&self.plain), to_databases, to_hosts, refused].into_iter().flatten().collect()
     }
 }

@@ -82,7 +82,7 @@ impl<'a> Row<'a> {
     }
 
     fn is_call(&self) -> bool {
-        self.address.is_none_or(|address| address.role == Role::Call)
+        self.address.is_none_or(|address| matches!(address.role, Role::Call | Role::Refused))
     }
 }
 
@@ -101,7 +101,7 @@ fn edges_of<'a>(rows: &[Row<'a>]) -> Vec<Option<Edge<'a>>> {
             return Some((row.client, row.server.to_owned(), row.connection_type));
         };
         let (server, connection) = match address.role {
-            Role::Call => peers.name(row.client, address),
+            Role::Call | Role::Refused => peers.name(row.client, address),
             Role::Answered => (address.callee.to_owned(), Connection::Request),
             Role::Nested => return None,
         };

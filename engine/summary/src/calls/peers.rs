@@ -12,16 +12,19 @@ use std::{
 use arrow::buffer::BooleanBuffer;
 use hashbrown::HashSet;
 use skein_base::{
-    conventions::{DATABASE_SYSTEM, PORT, SOCKET_ADDRESS, SOCKET_PORT, TargetForm, URL, peer_keys},
+    conventions::{
+        DATABASE_SYSTEM, PEER_NAME, PORT, SERVER_ADDRESS, SOCKET_ADDRESS, SOCKET_PORT, TargetForm,
+        URL, peer_keys, split_port,
+    },
     error::Result,
 };
 use skein_eval::{
     ColumnNeeds, Frame,
-    vector::{Vector, kind_of},
+    vector::{Vector, kind_of, status_of},
 };
 use skein_source::SourceRef;
 use skein_spans::{schema::Column, value::Value};
-use skein_traceql::{AttributeScope, FieldRef, Kind};
+use skein_traceql::{AttributeScope, FieldRef, Kind, Status};
 
 use super::{Connection, ServiceCodes};
 
@@ -36,16 +39,19 @@ pub enum Role {
     Answered,
     /// No call of its own: it wraps other calls, or is the transport of a database call.
     Nested,
+    /// A failed attempt to connect, which only the span of the socket shows. It counts as a call.
+    Refused,
 }
 
 impl Role {
-    const ALL: [Self; 3] = [Self::Call, Self::Answered, Self::Nested];
+    const ALL: [Self; 4] = [Self::Call, Self::Answered, Self::Nested, Self::Refused];
 
     fn code(self) -> &'static str {
         match self {
             Self::Call => "c",
             Self::Answered => "a",
             Self::Nested => "n",
+            Self::Refused => "r",
         }
     }
 }
@@ -113,7 +119,7 @@ fn field_of(key: &str) -> FieldRef {
 
 /// Returns the columns that [`peers_of`] reads.
 pub fn peer_needs(source: &SourceRef) -> ColumnNeeds {
-    let columns = vec![Column::Kind, Column::ParentDistance, Column::Service];
+    let columns = vec![Column::Kind, Column::ParentDistance, Column::Service, Column::StatusCode];
     let mut needs = ColumnNeeds { columns, events: Vec::new() };
     for key in peer_keys().map(|it| it.0).chain(PORT).chain([SOCKET_PORT]) {
         needs.add_field(&field_of(key), source);
@@ -184,6 +190,23 @@ impl Attributes {
         }
         ""
     }
+
+    /// Returns the host and the port that a span has connected to. The host is empty if it is unknown.
+    fn server(&self, row: usize) -> (String, Option<u16>) {
+        let is_address = |it: &&Attribute| {
+            it.form == TargetForm::Url || [SERVER_ADDRESS, PEER_NAME].contains(&it.key)
+        };
+        let mut addresses = self.names.iter().filter(is_address);
+        let address = addresses.find_map(|it| match it.values.get(row) {
+            Value::String(value) => it.form.name(&value).map(str::to_owned),
+            _ => None,
+        });
+        let Some(address) = address else { return (String::new(), None) };
+        let (host, in_name) = split_port(&address);
+        let mut literal = String::new();
+        self.port(row, SERVER_ADDRESS, &mut literal);
+        (host.to_owned(), in_name.or_else(|| literal.trim_matches('"').parse().ok()))
+    }
 }
 
 /// What a span and those below it have.
@@ -199,6 +222,7 @@ struct Below {
 struct Trees<'a> {
     kinds: &'a [i32],
     distances: &'a [i32],
+    statuses: &'a [i32],
     services: ServiceCodes,
     attributes: Attributes,
 }
@@ -252,6 +276,33 @@ impl Trees<'_> {
             && self.services.caller(self.distances, row).is_none()
     }
 
+    /// Returns the failed internal spans that name a host, such as `tcp.connect`, unless a client span
+    /// above them, or a failed one beside them for the same server, has the failure. Some drivers have
+    /// no span of their own for connecting.
+    fn refusals(&self, chosen: &BooleanBuffer) -> Vec<usize> {
+        let is_failed = |row: &usize| status_of(self.statuses[*row]) == Status::Error;
+        let failed: Vec<usize> = chosen.set_indices().filter(is_failed).collect();
+        let is_socket = |row: &usize| {
+            kind_of(self.kinds[*row]) == Kind::Internal
+                && self.attributes.has_any(&[SERVER_ADDRESS, PEER_NAME], *row)
+                && self.parent(*row).is_none_or(|it| !self.is_client(it))
+        };
+        let mut sockets: Vec<usize> = failed.iter().copied().filter(is_socket).collect();
+        if sockets.is_empty() {
+            return sockets;
+        }
+        let place = |row: usize| (self.parent(row), self.attributes.server(row));
+        let clients = failed.into_iter().filter(|&row| self.is_client(row));
+        let calls: HashSet<_> = clients.map(place).filter(|it| it.0.is_some()).collect();
+        sockets.retain(|&row| {
+            let (parent, (host, port)) = place(row);
+            // A client span may leave out the port, or the whole address.
+            let servers = [(host.clone(), port), (host, None), (String::new(), None)];
+            !servers.into_iter().any(|server| calls.contains(&(parent, server)))
+        });
+        sockets
+    }
+
     /// Returns the client spans among `chosen`, each with its role and the service that has answered.
     fn clients(&self, chosen: &BooleanBuffer) -> Vec<(usize, Role, &str)> {
         let below = self.below();
@@ -270,6 +321,7 @@ impl Trees<'_> {
         for row in chosen.set_indices().filter(|&row| self.is_client(row) && !is_answered[row]) {
             clients.push((row, self.role(row, below[row].0), ""));
         }
+        clients.extend(self.refusals(chosen).into_iter().map(|row| (row, Role::Refused, "")));
         clients
     }
 }
@@ -280,6 +332,7 @@ pub fn peers_of(frame: &Frame, chosen: &BooleanBuffer) -> Result<Vec<Peer>> {
     let trees = Trees {
         kinds: frame.small_ints(Column::Kind)?.values(),
         distances: frame.small_ints(Column::ParentDistance)?.values(),
+        statuses: frame.small_ints(Column::StatusCode)?.values(),
         services: ServiceCodes::of(frame)?,
         attributes: Attributes::of(frame)?,
     };
