@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { targetOf } from "../app/ask/targets.ts";
 import { planOf, statements } from "../app/home/data.ts";
-import { charted, groupQuery, scopedPlan } from "../app/service/data.ts";
+import { charted, groupCondition, scopedPlan } from "../app/service/data.ts";
 
 const FIGURES = { calls: 10, errors: 0, p50: 1, p95: 1, p99: 1 };
 
@@ -37,7 +37,7 @@ test("a group links to its spans, whatever the type of its value", () => {
     ["span.a b", "7", '(span."a b" = 7 || span."a b" = "7")'],
     ["span.a", "", '(span.a = nil || span.a = "")'],
   ]) {
-    assert.equal(groupQuery({ service: "s", by }, value), `{ resource.service.name = "s" && ${term} }`);
+    assert.equal(groupCondition({ service: "s", by }, value), `resource.service.name = "s" && ${term}`);
   }
 });
 
@@ -45,5 +45,5 @@ test("a pod without k8s.pod.name is named by service.instance.id", () => {
   const scope = { service: "s", by: "resource.k8s.pod.name" };
   const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope });
   assert.ok(statement.includes("coalesce(attr('resource.k8s.pod.name'), attr('resource.service.instance.id'), '')"));
-  assert.match(groupQuery(scope, "b"), /pod.name = "b" \|\| \(\S+pod.name = nil && \S+instance.id = "b"\)/);
+  assert.match(groupCondition(scope, "b"), /pod.name = "b" \|\| \(\S+pod.name = nil && \S+instance.id = "b"\)/);
 });

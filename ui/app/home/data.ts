@@ -18,8 +18,9 @@ const NAMED_MAX = 500;
 
 const SERVICE = `"resource.service.name"`;
 const BY = "by (resource.service.name)";
+const ROOT = "nestedSetParent < 0 && kind != client";
 /** Rollups know the kind of a span and whether it is a root, but not whether another service has called it. */
-const REQUEST = "kind = server || kind = consumer || (nestedSetParent < 0 && kind != client)";
+const REQUEST = `kind = server || kind = consumer || (${ROOT})`;
 /** A client span without a parent is a worker's poll. Other steps lack their parent while their request still runs. */
 const IS_REQUEST = `kind IN ('server', 'consumer', 'unspecified') OR (kind <> 'client' AND parent_span_id IS NULL)`;
 
@@ -166,6 +167,14 @@ function entries({ range: { from, to }, unmarked }: Plan): string {
   return `spans WHERE is_entry${isRequest} AND start_time >= ${time(from)} AND start_time < ${time(to)}`;
 }
 
+/** The search for the requests of a service that meet `condition`. It follows {@link entries}, or the rollups' filter. */
+export function requestsQuery({ isExact, unmarked }: Plan, service: string, condition: string): string {
+  const isUnmarked = unmarked.length > NAMED_MAX || unmarked.includes(service);
+  const kinds = isExact ? `${REQUEST} || kind = unspecified` : REQUEST;
+  const spans = `{ ${condition}${isUnmarked ? "" : ` && (${kinds})`} }`;
+  return isExact ? `{ resource.service.name = ${quote(service)} } !> ${spans}` : spans;
+}
+
 /** Reads the spans once: the row of a service, which has no time, is added up from its steps. */
 function fromSpans(plan: Plan): string {
   const { grid, stepMs } = plan;
@@ -260,10 +269,20 @@ export function trimmed(table: Table): Table {
 
 /** Returns the services that have spans, but no request. Some senders give their spans no kind. */
 async function unmarkedServices(range: Range, signal: AbortSignal): Promise<string[]> {
-  const of = (filter: string) =>
-    `SELECT ${SERVICE} AS service FROM ${series(`{ ${filter} } | count_over_time() ${BY}`, wholeSteps(range, MINUTE_MS))}
-     WHERE value > 0 AND ${SERVICE} IS NOT NULL`;
-  const rows = await sql(`${of("")} EXCEPT ${of(REQUEST)} ORDER BY 1 LIMIT ${NAMED_MAX + 1}`, signal);
+  const counts = (query: string) =>
+    `${series(query, wholeSteps(range, MINUTE_MS))} WHERE value > 0 AND ${SERVICE} IS NOT NULL`;
+  const withoutServers = await sql(
+    `SELECT ${SERVICE} AS service FROM ${counts("{ } | count_over_time() by (resource.service.name, kind)")}
+     GROUP BY 1 HAVING NOT bool_or(kind IN ('server', 'consumer')) ORDER BY 1`,
+    signal,
+  );
+  if (withoutServers.length === 0) return [];
+  const withRoots = await sql(
+    `SELECT ${SERVICE} AS service FROM ${counts(`{ ${ROOT} } | count_over_time() ${BY}`)}`,
+    signal,
+  );
+  const marked = new Set(withRoots.map(({ service }) => service));
+  const rows = withoutServers.filter(({ service }) => !marked.has(service)).slice(0, NAMED_MAX + 1);
   return rows.map(({ service }) => String(service));
 }
 

@@ -7,6 +7,7 @@ import {
   POINTS,
   planOf,
   ROLLUP_COLUMNS,
+  requestsQuery,
   type Scope,
   services,
   servicesStatement,
@@ -83,12 +84,17 @@ export async function breakdownOf(source: Source, scope: Scope, signal: AbortSig
   return { groups, plan, series };
 }
 
-/** The search for the spans of a group. */
-export function groupQuery({ service, by }: Scope, value: string): string {
+/** The condition for the spans of a group. */
+export function groupCondition({ service, by }: Scope, value: string): string {
   const [scope, ...key] = by.split(".");
   const field = attribute(scope, key.join("."));
   const has = (field: string) => (value === "" ? `(${field} = nil || ${field} = "")` : equalsUntyped(field, value));
   const fallback = FALLBACKS.get(by);
   const term = fallback ? `(${field} = ${quote(value)} || (${field} = nil && ${has(fallback)}))` : has(field);
-  return `{ resource.service.name = ${quote(service)} && ${by === "name" ? `name = ${quote(value)}` : term} }`;
+  return `resource.service.name = ${quote(service)} && ${by === "name" ? `name = ${quote(value)}` : term}`;
+}
+
+/** The search for the requests of a group. */
+export function groupQuery(plan: Plan, scope: Scope, value: string): string {
+  return requestsQuery(plan, scope.service, groupCondition(scope, value));
 }

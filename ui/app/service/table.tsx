@@ -49,7 +49,7 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
       name: scope.by === "name" ? "Operation" : scope.by === POD ? "Pod" : scope.by,
       value: ({ name }) => name,
       cell: ({ name, seen }) => (
-        <a class="cover" href={search(groupQuery(scope, name))}>
+        <a class="cover" href={search(groupQuery(plan, scope, name))}>
           {lines.includes(name) && <i class="dot" style={{ background: lineColour(lines.indexOf(name)) }} />}
           <Name text={name || NOT_SET} />
           {seen && seen.from === newest && <span class="quiet"> newest</span>}
