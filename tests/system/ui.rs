@@ -96,6 +96,11 @@ fn people_follow_messages_models_and_alerts() {
 }
 
 #[test]
+fn figures_and_links_agree_with_the_spans_that_were_sent() {
+    run(&mut browse("figures.mjs"));
+}
+
+#[test]
 fn a_login_ends_completely() {
     run(&mut browse("logins.mjs"));
 }

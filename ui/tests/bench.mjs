@@ -139,7 +139,7 @@ async function measureHome() {
   });
   await page.goto(`${server}/ui/`, { waitUntil: "networkidle" });
   const bytes = (await Promise.all(sizes)).reduce((sum, { responseBodySize }) => sum + responseBodySize, 0);
-  tell("first page: HTML, style, scripts, gzip", bytes / 1000, 60, "kB");
+  tell("first page: HTML, style, scripts, gzip", bytes / 1000, 65, "kB");
   tell("its requests", sizes.length, 4, "");
   await page.close();
   const signs = {

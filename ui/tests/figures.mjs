@@ -1,0 +1,285 @@
+// Compares the figures of the pages with the spans that were sent, and follows each link to see that it finds the spans
+// of its figure. The reader is in Kolkata, the back/forward cache is on, and answers arrive in delayed pieces.
+
+import assert from "node:assert/strict";
+import { after, afterEach, before, test } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
+import { chromium } from "playwright-core";
+import { DRIVERS } from "./drivers.mjs";
+import { startProxy } from "./proxy.mjs";
+import { startServer } from "./server.mjs";
+import { dice, otlp, send } from "./shop.mjs";
+
+const { CHROMIUM: program = "/usr/bin/chromium", SKEIN_TEST_SEED: seed } = process.env;
+/** No request of Chromium's own leaves for other hosts. */
+const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"];
+/** The longest that anything may take on a busy machine. */
+const PATIENCE = 60_000;
+const MINUTE = 60_000;
+const [SERVER, CLIENT] = [2, 3];
+
+const server = await startServer({});
+const proxy = await startProxy(server.url);
+const roll = dice(Number(seed) || 41);
+
+/** Ten minutes of one request a second. The last quarter of them reaches a new version. */
+const START = Math.floor(Date.now() / MINUTE - 180) * MINUTE;
+const REQUESTS = 600;
+const RANGE = `from=${START}&to=${START + 10 * MINUTE}`;
+
+/** The spans of a request. `node` marks a span as a call to that node of the map. */
+function request(number) {
+  const version = number < 0.75 * REQUESTS ? "1.0" : "2.0";
+  const isSlow = number % 20 === 7;
+  const code = roll.pick(["200", 200, undefined]);
+  const attributes = { ...(code && { code }), ...(!isSlow && { "cache.key": roll.hex(6) }) };
+  const spans = [
+    { parent: -1, name: roll.pick(["GET /a", "GET /b"]), kind: SERVER, end: isSlow ? 2100 : 50, attributes },
+    ...DRIVERS[roll.pick(Object.keys(DRIVERS))](roll.chance(0.25)),
+    {
+      parent: 0,
+      name: "GET",
+      kind: CLIENT,
+      end: isSlow ? 2000 : 3,
+      attributes: { [isSlow ? "net.peer.name" : "server.address"]: "bank.example" },
+      node: "bank.example",
+    },
+  ];
+  const toCart = { parent: 0, name: "POST", kind: CLIENT, attributes: { "server.address": "10.0.0.7" } };
+  if (roll.chance(0.1)) {
+    spans[0].error = "Internal Server Error";
+    spans.push({ ...toCart, error: `POST /cart?order=${number} was refused`, node: "cart" });
+  } else {
+    spans.push(toCart, { parent: spans.length, service: "cart", name: "add", kind: SERVER, end: 8, node: "cart" });
+  }
+  return {
+    start: START + number * 1000,
+    traceId: roll.hex(32),
+    spans: spans.map((span) => ({ service: "web", version, start: 0, end: 10, ...span })),
+  };
+}
+
+const traces = Array.from({ length: REQUESTS }, (_, number) => request(number));
+const sent = traces.flatMap(({ spans }) => spans);
+const roots = traces.map(({ spans }) => spans[0]);
+const failed = (spans) => spans.filter(({ error }) => error !== undefined);
+
+let browser;
+let page;
+let thrown = [];
+
+/** Sends the end of each answer a little later. */
+const delayed = async (bytes, answer) => {
+  answer.write(bytes.subarray(0, bytes.length / 2));
+  await pause(30);
+  answer.end(bytes.subarray(bytes.length / 2));
+};
+
+before(async () => {
+  await send(server.receiver, [otlp(roll, traces)]);
+  proxy.intercept = () => delayed;
+  const ignoreDefaultArgs = ["--disable-back-forward-cache"];
+  browser = await chromium.launch({ executablePath: program, args: QUIET, ignoreDefaultArgs });
+  page = await browser.newPage({ viewport: { width: 1440, height: 900 }, timezoneId: "Asia/Kolkata" });
+  page.setDefaultTimeout(PATIENCE);
+  page.on("pageerror", (error) => thrown.push(String(error)));
+});
+
+afterEach(() => {
+  const told = thrown;
+  thrown = [];
+  assert.deepEqual(told, []);
+});
+
+after(async () => {
+  await browser?.close();
+  proxy.stop();
+  await server.stop();
+});
+
+const open = (path, params = {}) => page.goto(`${proxy.url}/ui/${path}?${RANGE}&${new URLSearchParams(params)}`);
+
+/** Returns the rows of a table, each with the text and the link of its cells by their heading. */
+async function rowsOf(label) {
+  const table = page.getByRole("region", { name: label, exact: true });
+  await table.locator("tbody tr").first().waitFor();
+  return table.evaluate((element) => {
+    const headings = [...element.querySelectorAll("thead tr > *")].map((th) =>
+      th.textContent.replace(/[↑↓▲▼]/g, "").trim(),
+    );
+    const read = (td) => ({ text: td.textContent.trim(), href: td.querySelector("a")?.getAttribute("href") });
+    const rows = [...element.querySelectorAll("tbody tr")];
+    return rows.map((tr) => Object.fromEntries([...tr.children].map((td, at) => [headings[at], read(td)])));
+  });
+}
+
+const numberOf = (text) => Number.parseFloat(text.replaceAll(",", ""));
+
+/** Checks a figure, which is rounded to two digits or more. */
+function near({ text }, expected, what) {
+  const value = numberOf(text) * (text.endsWith(" s") ? 1000 : 1);
+  assert.ok(Math.abs(value - expected) <= 0.05 * expected, `${what}: ${text} instead of ${expected}`);
+}
+
+/** Checks the counts and the percentiles of a row. */
+function check(row, spans, what, timed = spans) {
+  near(row["Errors, %"] ?? row.Errors, (100 * failed(spans).length) / spans.length, `errors of ${what}`);
+  const millis = timed.map(({ start, end }) => end - start).sort((a, b) => a - b);
+  for (const rank of [50, 99]) {
+    near(row[`p${rank}`], millis[Math.ceil((rank / 100) * millis.length) - 1], `p${rank} of ${what}`);
+  }
+}
+
+/** Follows a link without loading the page again, and checks how many spans it finds. */
+async function follow(href, expected, what) {
+  await page.evaluate((href) => {
+    const link = document.body.appendChild(Object.assign(document.createElement("a"), { href }));
+    link.click();
+    link.remove();
+  }, href);
+  const status = page.locator('.search .facts-bar[aria-busy="false"] [role="status"]');
+  assert.equal(numberOf(await status.first().textContent()), expected, `${what}: ${decodeURIComponent(page.url())}`);
+  await page.goBack();
+  await page.locator(".search").waitFor({ state: "detached" });
+}
+
+test("the map counts the calls of three drivers, and each edge leads to its calls", async () => {
+  await open("services");
+  const rows = await rowsOf("Calls, table");
+  const nodes = Map.groupBy(
+    sent.filter(({ node }) => node),
+    ({ node }) => node,
+  );
+  const nameOf = (row) => row.Callee.text.split(" ")[0];
+  assert.deepEqual(rows.map(nameOf).sort(), [...nodes.keys()].sort());
+  assert.equal(await page.locator(".graph path.failed").count(), 4);
+  for (const row of rows) {
+    const calls = nodes.get(nameOf(row));
+    const answered = calls.filter(({ kind }) => kind === SERVER);
+    assert.equal(numberOf(row.Calls.text), calls.length, nameOf(row));
+    check(row, calls, nameOf(row), answered.length > 0 ? answered : calls);
+    await follow(row.Spans.href, calls.length, nameOf(row));
+    if (row.Errors.href) await follow(row.Errors.href, failed(calls).length, `errors of ${nameOf(row)}`);
+  }
+});
+
+test("Home has the requests of each service, and groups errors without their ids", async () => {
+  await open("");
+  const services = await rowsOf("Services, table");
+  const requests = Map.groupBy(
+    sent.filter(({ kind }) => kind === SERVER),
+    ({ service }) => service,
+  );
+  assert.equal(services.length, requests.size);
+  for (const row of services) {
+    const name = row["Service (full time range)"].text;
+    check(row, requests.get(name), name);
+    near(row["Requests/s"], requests.get(name).length / REQUESTS, `rate of ${name}`);
+  }
+  const origins = failed(sent).filter(({ node }) => node);
+  const groups = Map.groupBy(origins, ({ error }) => error.replace(/order=\d+/, "order=…"));
+  const links = page.locator(".side", { hasText: /^Errors/ }).locator("li a");
+  await links.first().waitFor();
+  const listed = await links.evaluateAll((all) => all.map((a) => [a.title, a.lastChild.textContent, a.href]));
+  assert.deepEqual(listed.map(([reason]) => reason).sort(), [...groups.keys()].sort());
+  for (const [reason, count, href] of listed) {
+    assert.equal(numberOf(count), groups.get(reason).length, reason);
+    await follow(href, groups.get(reason).length, reason);
+  }
+});
+
+test("each version has the rate of its own time, and each operation leads to its requests", async () => {
+  await open("service", { name: "web" });
+  for (const row of await rowsOf("Versions, table")) {
+    const [version, note] = row["resource.service.version"].text.split(" ");
+    const requests = roots.filter((span) => span.version === version);
+    assert.deepEqual([row.Rate.text, note], ["1/s", version === "2.0" ? "newest" : undefined]);
+    check(row, requests, version);
+    await follow(row["resource.service.version"].href, requests.length, version);
+  }
+  for (const row of await rowsOf("Breakdown, table")) {
+    const requests = roots.filter(({ name }) => name === row.Operation.text);
+    assert.equal(numberOf(row.Requests.text), requests.length);
+    check(row, requests, row.Operation.text);
+    await follow(row.Operation.href, requests.length, row.Operation.text);
+  }
+});
+
+test("a series leads to its spans, whatever its query and the type of its label", async () => {
+  const requests = 'resource.service.name = "web" && kind = server';
+  const byCode = (spans) => [...Map.groupBy(spans, ({ attributes }) => attributes.code).values()];
+  const rate = (filter) => `({ ${filter} } | rate() by (span.code))`;
+  for (const [q, spans] of [
+    [`{ ${requests} } | quantile_over_time(duration, .95) by (span.code)`, roots],
+    [`${rate(`${requests} && status = error`)} / ${rate(requests)} > 0`, failed(roots)],
+  ]) {
+    await open("metrics", { q, step: "1m" });
+    const cells = (await rowsOf("Series")).map((row) => Object.values(row)[0]);
+    assert.deepEqual(cells.map(({ text }) => text).sort(), ["200", "200", "nil"]);
+    for (const { text, href } of cells) {
+      const [[, , value]] = JSON.parse(new URL(href, proxy.url).searchParams.get("where"));
+      const code = value?.stringValue ?? (value ? Number(value.intValue) : undefined);
+      await follow(href, byCode(spans).find(([one]) => one.attributes.code === code).length, text);
+    }
+  }
+});
+
+test("a selection of any search is compared with the other matches, and an absent attribute is told", async () => {
+  const slow = roots.filter(({ end }) => end > 1000).length;
+  for (const q of ['{ name = "GET /a" } || { name = "GET /b" }', '{ resource.service.name = "web" } | count() > 2']) {
+    await open("search", { q, sel: `${START},${START + 10 * MINUTE},2050000000,8000000000000000` });
+    const differences = page.getByRole("region", { name: "Differences" });
+    await differences.getByText(`${slow} traces, compared with ${REQUESTS - slow} others`).waitFor();
+    await differences.getByText(/cache\.key/).waitFor();
+  }
+  await page
+    .getByRole("link", { name: "span.net.peer.name" })
+    .or(page.getByText("Filter to selection"))
+    .first()
+    .click();
+  await page.getByText(`${slow} spans in ${slow} traces`).waitFor();
+});
+
+test("a comparison of two traces blames only the critical path", async () => {
+  const span = (name, start, end) => ({ parent: 0, service: "batch", name, kind: 1, start, end });
+  const trace = (query, calls) => ({
+    start: START - 60 * MINUTE,
+    traceId: roll.hex(32),
+    spans: [
+      { ...span("run", 0, query + 2), parent: -1 },
+      span("query", 1, query + 1),
+      ...Array.from({ length: calls }, () => span("prefetch", 2, 90)),
+    ],
+  });
+  const [slow, usual] = [trace(400, 20), trace(100, 0)];
+  await send(server.receiver, [otlp(roll, [slow, usual])]);
+  await open(`trace/${slow.traceId}`, { vs: usual.traceId });
+  await page.getByRole("heading", { name: "300 ms longer than the other, most of it in query" }).waitFor();
+});
+
+test("a map whose connection is cut shows no figures, and the true ones after a retry", async () => {
+  const cut = (bytes, answer) => answer.write(bytes.subarray(0, -100), () => answer.destroy());
+  proxy.intercept = (statement) => (statement.includes("dependency_graph") ? cut : delayed);
+  await open("services");
+  await page.getByRole("alert").getByText("The connection was lost").waitFor();
+  assert.equal(await page.locator("tbody tr").count(), 0);
+  proxy.intercept = () => delayed;
+  await page.getByRole("button", { name: "Try again" }).click();
+  const total = async () => (await rowsOf("Calls, table")).reduce((sum, row) => sum + numberOf(row.Calls.text), 0);
+  const calls = sent.filter(({ node }) => node).length;
+  assert.equal(await total(), calls);
+  // Leaving the site puts the page into the back/forward cache.
+  await page.goto(`${proxy.url}/ready`);
+  await page.goBack({ waitUntil: "commit" });
+  assert.equal(await total(), calls);
+});
+
+test("a typed ID that no trace has is searched for as a text", async () => {
+  const id = roll.hex(32);
+  const spans = [{ ...roots[0], service: "edge", attributes: { "request.id": id } }];
+  await send(server.receiver, [otlp(roll, [{ start: START, spans }])]);
+  await open("search");
+  await page.getByRole("textbox", { name: "TraceQL" }).fill(id);
+  await page.keyboard.press("Enter");
+  await page.getByText("Found the text in span.request.id").waitFor();
+});
