@@ -90,15 +90,26 @@ impl TempoParity {
     }
 }
 
+fn without_flags(mut trace: TraceResult) -> TraceResult {
+    trace.spans.change_each(|span| {
+        span.flags = 0;
+        span.links.iter_mut().for_each(|link| link.flags = 0);
+    });
+    trace
+}
+
 #[async_trait]
 impl QueryService for TempoParity {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
-        let mut result = self.0.trace_by_id(tenant, request).await?;
-        result.spans.change_each(|span| {
-            span.flags = 0;
-            span.links.iter_mut().for_each(|link| link.flags = 0);
-        });
-        Ok(result)
+        self.0.trace_by_id(tenant, request).await.map(without_flags)
+    }
+
+    async fn traces_by_id(
+        &self,
+        tenant: &TenantId,
+        requests: Vec<TraceRequest>,
+    ) -> Result<Vec<TraceResult>> {
+        Ok(self.0.traces_by_id(tenant, requests).await?.into_iter().map(without_flags).collect())
     }
 
     async fn search(

@@ -38,10 +38,14 @@ impl<'a> Usage<'a> {
     }
 
     /// Records that the query has ended. An error has no statistics, so it adds no bytes.
-    fn end<T>(mut self, answer: Result<T>, stats: impl FnOnce(&T) -> ScanStats) -> Result<T> {
-        self.result = "completed";
-        self.bytes = answer.as_ref().map_or(0, |found| stats(found).inspected_bytes());
+    fn end<T>(self, answer: Result<T>, stats: impl FnOnce(&T) -> ScanStats) -> Result<T> {
+        self.record(answer.as_ref().ok().map(stats));
         answer
+    }
+
+    fn record(mut self, stats: Option<ScanStats>) {
+        self.result = "completed";
+        self.bytes = stats.map_or(0, |stats| stats.inspected_bytes());
     }
 }
 
@@ -62,6 +66,20 @@ impl QueryService for CountedQueries {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
         let usage = self.begin(slice::from_ref(tenant), "traces");
         usage.end(self.queries.trace_by_id(tenant, request).await, |found| found.stats)
+    }
+
+    async fn traces_by_id(
+        &self,
+        tenant: &TenantId,
+        requests: Vec<TraceRequest>,
+    ) -> Result<Vec<TraceResult>> {
+        let usages =
+            Vec::from_iter(requests.iter().map(|_| self.begin(slice::from_ref(tenant), "traces")));
+        let answer = self.queries.traces_by_id(tenant, requests).await;
+        for (at, usage) in usages.into_iter().enumerate() {
+            usage.record(answer.as_ref().ok().map(|traces| traces[at].stats));
+        }
+        answer
     }
 
     async fn search(

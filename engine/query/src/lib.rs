@@ -20,6 +20,7 @@ pub mod writer;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use skein_base::{
     error::{Error, Result},
@@ -335,6 +336,17 @@ pub trait QueryService: Send + Sync + 'static {
     /// Returns one trace. If the id is unknown, the result is empty; this is not an error. Errors:
     /// `Invalid` if the filter fails on values of this trace.
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult>;
+
+    /// Returns the trace of each request. Traces that lie close together are read together, which costs
+    /// little more than one of them. The cost is then in the `stats` of only one, and the memory of
+    /// shared columns in the last that uses them. Errors: see [`QueryService::trace_by_id`].
+    async fn traces_by_id(
+        &self,
+        tenant: &TenantId,
+        requests: Vec<TraceRequest>,
+    ) -> Result<Vec<TraceResult>> {
+        try_join_all(requests.into_iter().map(|request| self.trace_by_id(tenant, request))).await
+    }
 
     /// Runs a TraceQL search. Partial answers have the traces that are certain to be in the result,
     /// newest first. Errors: `Invalid` if the query cannot be parsed or validated; the message

@@ -73,7 +73,10 @@ use datafusion::{
     execution::TaskContext,
     physical_plan::{ExecutionPlan, display::DisplayableExecutionPlan},
 };
-use futures::{TryStreamExt, future::BoxFuture};
+use futures::{
+    TryStreamExt,
+    future::{BoxFuture, try_join_all},
+};
 use object_store::ObjectStore;
 use prometheus::Registry;
 use skein_base::{error::Result, memory::Reservation, tenant::TenantId};
@@ -107,7 +110,7 @@ use self::{resolver::Resolver, sources::Core};
 use super::{
     SqlService,
     tail::{Tail, TailPass, TailRequest},
-    trace::trace_in,
+    trace::traces_in,
 };
 use crate::{
     memory::{Pools, QueryMemory, pool_of},
@@ -410,11 +413,22 @@ impl Engine {
 #[async_trait]
 impl QueryService for Engine {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
+        Ok(self.traces_by_id(tenant, vec![request]).await?.pop().unwrap_or_default())
+    }
+
+    async fn traces_by_id(
+        &self,
+        tenant: &TenantId,
+        requests: Vec<TraceRequest>,
+    ) -> Result<Vec<TraceResult>> {
         let metrics = ScanMetrics::default();
-        let sources =
-            self.core.sources_of_trace(tenant, request.id, request.window, &metrics).await?;
+        let mut finding = Vec::new();
+        for request in &requests {
+            finding.push(self.core.sources_of_trace(tenant, request.id, request.window, &metrics));
+        }
+        let sources = try_join_all(finding).await?;
         let pool = self.core.pools.new_pool();
-        let reading = trace_in(sources, &request, self.core.returned_max, &metrics, &pool);
+        let reading = traces_in(sources, &requests, self.core.returned_max, &metrics, &pool);
         metrics.store.count(Box::pin(reading)).await
     }
 

@@ -1,20 +1,22 @@
-//! Reads one trace from its sources, whole or filtered.
+//! Reads traces from their sources, whole or filtered. Most of the cost of a short trace is that of
+//! unpacking pages, so traces in the same row group are read together.
 //!
 //! A filter first reads only its own columns, and only the rows of the trace. The other columns are
 //! read only if a span passes. Rows lie in pre-order (each span stands before the spans below it),
 //! so one pass over the rows finds the levels below the matches, and one in the other direction the
 //! levels above.
 
-use std::{ops::Range, sync::Arc};
+use std::{mem::take, ops::Range, sync::Arc};
 
 use arrow::buffer::BooleanBuffer;
+use futures::future::try_join_all;
 use skein_base::{
     error::{Error, Result},
     memory::{Pool, Reservation, batch_bytes},
 };
 use skein_catalog::{lookback::NEAR_SECONDS, manifest::IndexSegment, ranges::Ranges};
 use skein_eval::{ColumnNeeds, Frame, spansets::filter_rows};
-use skein_query::{TraceFilter, TraceRequest, TraceResult};
+use skein_query::{ScanStats, TraceFilter, TraceRequest, TraceResult};
 use skein_source::{
     SourceRef,
     read::place_of,
@@ -24,6 +26,7 @@ use skein_source::{
     stats::ScanMetrics,
 };
 use skein_spans::{
+    TraceId,
     otlp::{
         reader::SpanReader,
         trace::{TraceColumns, TraceSpans},
@@ -61,16 +64,62 @@ impl TraceSources {
 /// Of a trace that is too large, this fraction of the largest whole one is returned.
 const CUT_DIVISOR: u64 = 4;
 
-/// Returns the trace of `request` from its sources, or its beginning if it exceeds `limit`.
-/// Cost: with a filter, one read of a few columns; then one read of all columns unless no span
-/// passes. Errors: `Exhausted`, and those of the sources.
-pub async fn trace_in(
-    TraceSources { sources, is_cut, unreadable }: TraceSources,
+/// Returns the trace of each request from its sources, or its beginning if it exceeds `limit`. The
+/// first has the statistics. Cost: with a filter, one read of a few columns; then one read of all
+/// columns per row group with a span that passes. Errors: `Exhausted`, and those of the sources.
+pub async fn traces_in(
+    mut sources: Vec<TraceSources>,
+    requests: &[TraceRequest],
+    limit: TraceSize,
+    metrics: &ScanMetrics,
+    pool: &Pool,
+) -> Result<Vec<TraceResult>> {
+    let unreadable: Vec<_> = sources.iter_mut().map(|it| take(&mut it.unreadable)).collect();
+    let mut locating = Vec::new();
+    for (sources, request) in sources.into_iter().zip(requests) {
+        locating.push(locate(sources, request, limit, metrics, pool));
+    }
+    let mut results: Vec<TraceResult> = Vec::new();
+    let mut reads: Vec<GroupRead> = Vec::new();
+    for (result, found) in try_join_all(locating).await? {
+        if let Some(mut read) = found {
+            read.traces[0].position = results.len();
+            match reads.iter().position(|it| it.is_of_same_group(&read)) {
+                Some(at) => reads[at].traces.append(&mut read.traces),
+                None => reads.push(read),
+            }
+        }
+        results.push(result);
+    }
+    let mut reading = Vec::new();
+    for read in reads {
+        reading.push(read.run(metrics, pool));
+    }
+    for (position, spans, memory) in try_join_all(reading).await?.into_iter().flatten() {
+        results[position].spans = spans;
+        results[position].memory = memory;
+    }
+    for (result, unreadable) in results.iter().zip(unreadable) {
+        if let Some((_, error)) = unreadable.into_iter().find(|(it, _)| may_have_more(it, result)) {
+            return Err(error);
+        }
+    }
+    if let Some(first) = results.first_mut() {
+        let oversized_trace = first.stats.oversized_trace;
+        first.stats = ScanStats { oversized_trace, ..metrics.snapshot() };
+    }
+    Ok(results)
+}
+
+/// Merges the parts of a trace and applies its filter. Returns the result without spans, and the read
+/// of these unless there are none.
+async fn locate(
+    TraceSources { sources, is_cut, .. }: TraceSources,
     request: &TraceRequest,
     limit: TraceSize,
     metrics: &ScanMetrics,
     pool: &Pool,
-) -> Result<TraceResult> {
+) -> Result<(TraceResult, Option<GroupRead>)> {
     let id = u128::from_be_bytes(request.id.0);
     let parts: Arc<[PartSource]> = sources.iter().cloned().map(PartSource::of).collect();
     let size = SplitTraces::of(vec![id], parts.clone()).size(0);
@@ -78,55 +127,96 @@ pub async fn trace_in(
     let is_cut = is_cut
         || sources.len() > 1 && size.exceeds(limit)
         || size.spans > limit.spans && request.filter.is_none();
-    let is_merged = is_cut || sources.len() > 1;
-    let whole: SourceRef = match &sources[..] {
+    let source: SourceRef = match &sources[..] {
         _ if is_cut => {
             let spans = (limit.spans / CUT_DIVISOR) as usize;
-            SplitTraces::beginning_of(id, parts.clone(), spans, limit.large_bytes / CUT_DIVISOR)
+            SplitTraces::beginning_of(id, parts, spans, limit.large_bytes / CUT_DIVISOR)
                 .merge(&[0], &all_columns, metrics, pool)
                 .await?
         }
         [only] => only.clone(),
         several => merge_traces(&[id].into(), several, metrics, pool).await?,
     };
-    // Live parts are copies, which a merge has replaced.
-    drop((sources, parts));
-    let mut result =
-        TraceResult { memory: Reservation::new("a trace", pool), ..TraceResult::default() };
-    if let Some((group, rows)) = place_of(&whole, id) {
-        let kept = match &request.filter {
-            Some(filter) => kept_rows(&whole, group, &rows, filter, metrics, pool).await?,
-            None => BooleanBuffer::new_set(rows.len()),
-        };
-        result.filtered = kept.count_set_bits() < rows.len();
-        if kept.count_set_bits() > 0 {
-            let columns = SpanReader::columns(whole.schema());
-            let events = whole.schema().event_columns();
-            let wanted = Some(std::slice::from_ref(&rows));
-            let held = result.memory.another();
-            let batch =
-                read_reserved(&held, &whole, group, &columns, &events, wanted, metrics).await?;
-            let reader = Arc::new(SpanReader::new(&batch, whole.schema(), 0..batch.num_rows())?);
-            let resources = whole.resources();
-            let columns =
-                TraceColumns { batch: &batch, reader: &reader, resources, scopes: whole.scopes() };
-            result.spans =
-                TraceSpans::of_rows(request.id, columns, kept.set_indices(), &result.memory)?;
-            drop(whole);
-            if is_merged {
-                // The dictionaries of the merged source now belong to the batch alone.
-                held.settle(batch_bytes(&batch, true))?;
-            }
-            held.grow(reader.memory_bytes())?;
-            result.memory.absorb(held);
-        }
-    }
-    if let Some((_, error)) = unreadable.into_iter().find(|(it, _)| may_have_more(it, &result)) {
-        return Err(error);
-    }
-    result.stats = metrics.snapshot();
+    let mut result = TraceResult::default();
     result.stats.oversized_trace = is_cut.then_some(request.id);
-    Ok(result)
+    let Some((group, rows)) = place_of(&source, id) else { return Ok((result, None)) };
+    let kept = match &request.filter {
+        Some(filter) => kept_rows(&source, group, &rows, filter, metrics, pool).await?,
+        None => BooleanBuffer::new_set(rows.len()),
+    };
+    result.filtered = kept.count_set_bits() < rows.len();
+    if kept.count_set_bits() == 0 {
+        return Ok((result, None));
+    }
+    let traces = vec![WantedRows { position: 0, id: request.id, rows, kept }];
+    let is_merged = is_cut || sources.len() > 1;
+    Ok((result, Some(GroupRead { source, is_merged, group, traces })))
+}
+
+/// The traces that are read from one row group.
+struct GroupRead {
+    source: SourceRef,
+    /// True if the source exists only for this read.
+    is_merged: bool,
+    group: usize,
+    /// Ascending by position.
+    traces: Vec<WantedRows>,
+}
+
+/// A trace in a row group.
+struct WantedRows {
+    /// The position of its request.
+    position: usize,
+    id: TraceId,
+    rows: Range<usize>,
+    /// A bit for each of `rows`.
+    kept: BooleanBuffer,
+}
+
+impl GroupRead {
+    fn is_of_same_group(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.source, &other.source) && self.group == other.group
+    }
+
+    /// Returns the position, the spans and the memory of each trace.
+    async fn run(
+        self,
+        metrics: &ScanMetrics,
+        pool: &Pool,
+    ) -> Result<Vec<(usize, TraceSpans, Reservation)>> {
+        let Self { source, is_merged, group, traces } = self;
+        let mut ranges: Vec<Range<usize>> = traces.iter().map(|it| it.rows.clone()).collect();
+        ranges.sort_unstable_by_key(|rows| rows.start);
+        ranges.dedup();
+        let columns = SpanReader::columns(source.schema());
+        let events = source.schema().event_columns();
+        let held = Reservation::new("a trace", pool);
+        let wanted = Some(ranges.as_slice());
+        let batch =
+            read_reserved(&held, &source, group, &columns, &events, wanted, metrics).await?;
+        let reader = Arc::new(SpanReader::new(&batch, source.schema(), 0..batch.num_rows())?);
+        let resources = source.resources();
+        let columns =
+            TraceColumns { batch: &batch, reader: &reader, resources, scopes: source.scopes() };
+        let mut found: Vec<(usize, TraceSpans, Reservation)> = Vec::new();
+        for WantedRows { position, id, rows, kept } in traces {
+            let before = ranges.iter().take_while(|it| it.start < rows.start);
+            let first: usize = before.map(Range::len).sum();
+            let memory = held.another();
+            let rows = kept.set_indices().map(|row| first + row);
+            found.push((position, TraceSpans::of_rows(id, columns, rows, &memory)?, memory));
+        }
+        drop(source);
+        if is_merged {
+            // The dictionaries of the source now belong to the batch alone.
+            held.settle(batch_bytes(&batch, true))?;
+        }
+        held.grow(reader.memory_bytes())?;
+        if let Some((.., memory)) = found.last_mut() {
+            memory.absorb(held);
+        }
+        Ok(found)
+    }
 }
 
 /// Returns true if no span of a trace was found, or if one is near the times of `segment`.

@@ -564,7 +564,15 @@ impl PlanRunner for Coordinator {
 #[async_trait]
 impl QueryService for Coordinator {
     async fn trace_by_id(&self, tenant: &TenantId, request: TraceRequest) -> Result<TraceResult> {
-        self.engine.trace_with(tenant, &request, &*self.remote).await
+        Ok(self.traces_by_id(tenant, vec![request]).await?.pop().unwrap_or_default())
+    }
+
+    async fn traces_by_id(
+        &self,
+        tenant: &TenantId,
+        requests: Vec<TraceRequest>,
+    ) -> Result<Vec<TraceResult>> {
+        self.engine.traces_with(tenant, &requests, &*self.remote).await
     }
 
     async fn search(

@@ -46,12 +46,14 @@ const DEFAULT_LIMIT: u32 = 100;
 /// How many matching spans of each trace the engine returns. If one of them starts within the
 /// window, the trace need not be read for the check.
 const SPANS_SHOWN: usize = 3;
+/// The first round asks for this many further traces, besides a quarter of the limit.
+const SPARE_TRACES: usize = 16;
 /// If too many traces fail the check, the next round asks for this many times as many.
 const ROUND_FACTOR: usize = 8;
 
 /// The most traces of a search that are read at the same time, and the most spans that they may
 /// have together.
-const TRACES_AT_ONCE: usize = 16;
+const TRACES_AT_ONCE: usize = 32;
 const SPANS_AT_ONCE: usize = 100_000;
 /// The most traces of unknown size that are read at the same time.
 const UNKNOWN_TRACES_AT_ONCE: usize = 4;
@@ -201,7 +203,7 @@ impl<'a> TraceReader<'a> {
 
     /// Returns the request for each matching trace, and its number of spans.
     async fn matches(&self, search: &Search, window: Window) -> Result<Vec<(TraceRequest, usize)>> {
-        let mut asked = search.limit + search.limit / 4 + TRACES_AT_ONCE;
+        let mut asked = search.limit + search.limit / 4 + SPARE_TRACES;
         // Each round asks for more, so the window or the memory of queries runs out.
         loop {
             let found = self.overlapping(search, window, asked).await?;
@@ -280,15 +282,29 @@ impl<'a> TraceReader<'a> {
     /// Returns the traces in their order. An unknown trace has no spans. Drop each trace before
     /// taking the next, so that only a few are in memory.
     pub(super) fn fetch(&self, wanted: Wanted) -> BoxStream<'_, Result<(TraceId, TraceResult)>> {
-        let fetch = move |request: TraceRequest| async move {
-            let id = request.id;
-            let mut trace = self.one(request).await?;
+        let batches: Vec<Vec<TraceRequest>> =
+            wanted.requests.chunks(wanted.at_once).map(<[_]>::to_vec).collect();
+        let batches = stream::iter(batches).then(move |requests| self.several(requests));
+        batches.map_ok(|traces| stream::iter(traces).map(Ok::<_, Error>)).try_flatten().boxed()
+    }
+
+    async fn several(&self, requests: Vec<TraceRequest>) -> Result<Vec<(TraceId, TraceResult)>> {
+        let ask = |tenant: TenantId| {
+            let requests = requests.clone();
+            async move { self.frontend.queries.traces_by_id(&tenant, requests).await }
+        };
+        let mut of_tenants = ask_each(self.tenants, ask).await?;
+        let mut traces = Vec::with_capacity(requests.len());
+        for request in requests.iter().rev() {
+            let parts = of_tenants.iter_mut().filter_map(Vec::pop).collect();
+            let mut trace = merge::trace::merge(parts)?;
             if let Some(message) = merge::stats::cut_trace_message(&trace.stats) {
                 trace.spans.change_first(|first| warn(&mut first.attributes, message))?;
             }
-            Ok((id, trace))
-        };
-        stream::iter(wanted.requests).map(fetch).buffered(wanted.at_once).boxed()
+            traces.push((request.id, trace));
+        }
+        traces.reverse();
+        Ok(traces)
     }
 
     /// Prepares a trace for an answer. Unless `is_raw`, spans that share an id get their own. A

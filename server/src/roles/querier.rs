@@ -243,6 +243,19 @@ impl<S: QueryService> QueryService for OnQueryThreads<S> {
         .await
     }
 
+    async fn traces_by_id(
+        &self,
+        tenant: &TenantId,
+        requests: Vec<TraceRequest>,
+    ) -> Result<Vec<TraceResult>> {
+        let engine = self.engine.clone();
+        let tenant = tenant.clone();
+        self.query_on(&self.lookups, vec![tenant.clone()], async move {
+            engine.traces_by_id(&tenant, requests).await
+        })
+        .await
+    }
+
     async fn search(
         &self,
         tenant: &TenantId,

@@ -161,21 +161,35 @@ impl RestByKey<'_> {
 
 /// Returns the rest column `stored` with its omitted rows. `rows` has the row of the row group for each
 /// of its entries that is wanted, and the position of this entry. Cost: a nanosecond or two per value of
-/// the buckets, and some more per wanted one. Errors: `Data`, `Exhausted`.
+/// the buckets up to the last wanted row, and some more per wanted one. Errors: `Data`, `Exhausted`.
 pub fn whole_rest(
     stored: &BinaryArray,
     buckets: &BinaryArray,
     rows: impl Iterator<Item = (usize, usize)>,
 ) -> Result<BinaryArray> {
     let corrupt = || Error::data("the buckets of rare attributes do not match their row group");
-    let (mut places, mut offsets) = (vec![None::<u32>; buckets.len()], vec![0; stored.len() + 1]);
+    let mut places: Vec<Option<u32>> = Vec::new();
+    let mut offsets = vec![0; stored.len() + 1];
     for (row, place) in rows.filter(|&(_, place)| place < stored.len() && stored.is_null(place)) {
-        *places.get_mut(row).ok_or_else(corrupt)? = Some(place as u32);
+        if row >= buckets.len() {
+            return Err(corrupt());
+        }
+        places.resize(places.len().max(row + 1), None);
+        places[row] = Some(place as u32);
     }
-    let place_of = |row: usize| places.get(row).copied().ok_or_else(corrupt);
+    // The rows of a key ascend, so those after the last wanted one need not be read.
+    let end_row = if stored.len() < buckets.len() { places.len() } else { usize::MAX };
+    let is_before_end = |row: &usize| *row < end_row;
+    let place_of = |row: usize| match places.get(row) {
+        Some(&place) => Ok(place),
+        None if row < buckets.len() => Ok(None),
+        None => Err(corrupt()),
+    };
     let mut entries = Vec::new();
     for bucket in buckets.iter().map_while(|bucket| bucket) {
-        let is_wanted = |it: &KeyEntry<'_>| it.rows().any(|row| places.get(row) != Some(&None));
+        let is_wanted = |it: &KeyEntry<'_>| {
+            it.rows().take_while(is_before_end).any(|row| !matches!(place_of(row), Ok(None)))
+        };
         entries.extend(KeyEntry::all_of(bucket)?.into_iter().filter(is_wanted));
     }
     entries.sort_unstable_by_key(|entry| entry.rank);
@@ -185,7 +199,7 @@ pub fn whole_rest(
     stored_rows().for_each(|(place, message)| offsets[place + 1] = message.len());
     for entry in &entries {
         let (key_bytes, mut values) = (bytes_field_length(entry.key.len()), entry.values());
-        for row in entry.rows() {
+        for row in entry.rows().take_while(is_before_end) {
             let value = values.next().ok_or_else(corrupt)?;
             if let Some(place) = place_of(row)? {
                 let value_bytes = bytes_field_length(value.len());
@@ -208,7 +222,7 @@ pub fn whole_rest(
     };
     stored_rows().for_each(|(place, message)| append(place, message));
     for entry in &entries {
-        for (row, value) in entry.rows().zip(entry.values()) {
+        for (row, value) in entry.rows().take_while(is_before_end).zip(entry.values()) {
             if let Some(place) = place_of(row)? {
                 scratch.clear();
                 write_attribute(&mut scratch, 1, entry.key, value);

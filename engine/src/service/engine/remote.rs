@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use skein_base::{
     error::{Error, Result},
     tenant::TenantId,
@@ -34,7 +34,9 @@ use super::{
     Engine, PlannedScan, block_finder::last_second_of, head_blocks::HeadBlocks,
     local_live::live_traces, split_planner::Evaluated,
 };
-use crate::{service::trace::TraceSources, service::trace::trace_in, sql::block_choice::BlockNeed};
+use crate::{
+    service::trace::TraceSources, service::trace::traces_in, sql::block_choice::BlockNeed,
+};
 
 /// The name under which responses about leased spans are reserved.
 const LEASED: &str = "live spans for another process";
@@ -251,28 +253,41 @@ impl Engine {
         })
     }
 
-    /// Returns one trace from the blocks of this engine and the live spans of other processes.
-    /// Errors: those of `remote` and of the store.
-    pub fn trace_with<'a>(
+    /// Returns traces from the blocks of this engine and the live spans of other processes. Errors:
+    /// those of `remote` and of the store.
+    pub fn traces_with<'a>(
         &'a self,
         tenant: &'a TenantId,
-        request: &'a TraceRequest,
+        requests: &'a [TraceRequest],
         remote: &'a dyn RemoteLive,
-    ) -> BoxFuture<'a, Result<TraceResult>> {
+    ) -> BoxFuture<'a, Result<Vec<TraceResult>>> {
         Box::pin(async move {
             let metrics = ScanMetrics::default();
-            let LiveTraces { sources, recent_blocks } =
-                remote.traces_until(tenant, &[request.id], last_second_of(request.window)).await?;
-            let view = self.core.reader.view_with(tenant, &recent_blocks).await?;
-            let TraceRequest { id, window, .. } = *request;
-            let sources = if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
-                TraceSources::default()
-            } else {
-                self.core.blocks_with(tenant, &view, id, window, &metrics).await?.with(sources)
-            };
+            let mut finding = Vec::new();
+            for request in requests {
+                finding.push(self.sources_with(tenant, request, remote, &metrics));
+            }
+            let sources = try_join_all(finding).await?;
             let pool = self.core.pools.new_pool();
-            let reading = trace_in(sources, request, self.core.returned_max, &metrics, &pool);
+            let reading = traces_in(sources, requests, self.core.returned_max, &metrics, &pool);
             metrics.store.count(Box::pin(reading)).await
         })
+    }
+
+    async fn sources_with(
+        &self,
+        tenant: &TenantId,
+        request: &TraceRequest,
+        remote: &dyn RemoteLive,
+        metrics: &ScanMetrics,
+    ) -> Result<TraceSources> {
+        let TraceRequest { id, window, .. } = *request;
+        let LiveTraces { sources, recent_blocks } =
+            remote.traces_until(tenant, &[id], last_second_of(window)).await?;
+        let view = self.core.reader.view_with(tenant, &recent_blocks).await?;
+        if HiddenTraces::of(tenant, &view)?.has(u128::from_be_bytes(id.0)) {
+            return Ok(TraceSources::default());
+        }
+        Ok(self.core.blocks_with(tenant, &view, id, window, metrics).await?.with(sources))
     }
 }
