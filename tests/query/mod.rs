@@ -36,6 +36,7 @@ pub mod conformance;
 pub mod figures;
 pub mod jaeger;
 pub mod llm;
+pub mod long_traces;
 pub mod matches;
 pub mod mcp;
 pub mod negation;
