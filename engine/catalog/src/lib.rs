@@ -8,7 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`meta`] | `meta.json`, and the states of a block's folder |
-//! | [`migration`] | the parts of a manifest that wait for a migration |
+//! | [`migration`] | the data of earlier versions that waits for a migration |
 //! | [`rejected`] | why a `meta.json` cannot be used |
 //! | [`blocklist`] | the unindexed blocks of one tenant |
 //! | [`markers`] | the objects that name unindexed blocks |
@@ -31,7 +31,6 @@
 //! | [`tenants`] | which top-level directories are tenants |
 //! | `removal` | marks and deletes blocks |
 //! | `listing` | lists the folders of a tenant, several pages at the same time |
-//! | [`index`] | the object with all metas of a tenant that earlier versions wrote |
 //! | [`tempo`] | metas and indexes that Grafana Tempo wrote |
 //! | [`tempo_retention`] | hides Tempo's expired blocks from queries |
 //! | `metrics` | counters and gauges |
@@ -46,7 +45,6 @@ mod edits;
 pub mod erased;
 pub mod examples;
 pub mod hidden;
-pub mod index;
 pub mod kept;
 mod listing;
 pub mod log_records;

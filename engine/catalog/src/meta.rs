@@ -103,7 +103,8 @@ pub fn is_own_object(tenant: &TenantId, within: &str) -> bool {
     match within.split_once('/') {
         Some((block, name)) => BlockId::parse(block).is_ok() && is_of_block(name),
         None => {
-            within == super::index::NAME || attribute_index_path(tenant).filename() == Some(within)
+            within == super::migration::tenant_index::NAME
+                || attribute_index_path(tenant).filename() == Some(within)
         }
     }
 }

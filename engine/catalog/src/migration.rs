@@ -1,9 +1,11 @@
-//! The parts of a manifest that wait for a migration.
+//! The data of earlier versions that waits for a migration: rollups, and the [`tenant_index`].
 //!
 //! Skein 0.6 and earlier counted all spans of a segment in its `rollup`, and subtracted `corrections`. Where
 //! downsampling has discarded spans, such a rollup has **old counts** that no block has. A segment merge
 //! converts them by subtracting the spans that are still stored. No job writes corrections any more, so until
 //! then these spans must stay where they are.
+
+pub mod tenant_index;
 
 use crate::{
     manifest::{IndexSegment, Manifest},

@@ -4,7 +4,7 @@
 //! | way | reads | when |
 //! |---|---|---|
 //! | quick | the markers, the manifest, and new metas | at each refresh |
-//! | check | also the first page of the folder, and whether an old version has left its index | at the first refresh, then once per `blocklist_poll` |
+//! | check | also the first page of the folder | at the first refresh, then once per `blocklist_poll` |
 //! | reconciliation | the whole folder | without a healthy manifest, and if the check finds the folder small or suspicious |
 //!
 //! A block whose meta cannot be read is counted, logged once and left out of the blocklist. The
@@ -117,8 +117,6 @@ pub struct Reconciliation {
     pub incomplete: Vec<BlockId>,
     /// The indexed blocks whose metas were written last. An edited meta is among them.
     pub last_written: Vec<BlockId>,
-    /// True if the tenant has the [index](crate::index) that versions without markers write.
-    pub has_old_index: bool,
 }
 
 /// Reads views into the catalog. Clones share their state.

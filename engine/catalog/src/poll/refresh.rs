@@ -21,7 +21,7 @@ use super::{
     folders::Remembered,
 };
 use crate::{
-    TenantBlocks, index,
+    TenantBlocks,
     listing::Listing,
     manifest::{Manifest, manifest_path},
     markers::{Markers, list_markers},
@@ -155,10 +155,9 @@ impl Poller {
 
         let is_new_epoch =
             age.is_some() && before.epoch() != stored.manifest().map(|manifest| manifest.epoch);
-        let is_suspicious =
-            |manifest: &Manifest, (listing, has_old_index): &(Listing<'_>, bool)| {
-                listing.is_whole() || *has_old_index || manifest.needs_listing || self.is_local
-            };
+        let is_suspicious = |manifest: &Manifest, listing: &Listing<'_>| {
+            listing.is_whole() || manifest.needs_listing || self.is_local
+        };
         let is_old_copy = |manifest: &Manifest| {
             before.manifest.as_ref().is_some_and(|it| it.next_serial > manifest.next_serial)
         };
@@ -194,12 +193,12 @@ impl Poller {
                 return Ok((view, Reconciliation::default()));
             }
             depth = depth.max(Depth::Reconciliation);
-            let (listing, has_old_index) = match checked {
+            let listing = match checked {
                 Some(checked) => checked,
                 None => self.check(tenant).await?,
             };
             let (view, reconciliation) = refresh.reconcile(markers, stored, listing, depth).await?;
-            Ok::<_, Error>((view, Reconciliation { has_old_index, ..reconciliation }))
+            Ok::<_, Error>((view, reconciliation))
         };
         let ((mut view, reconciliation), deletions) = try_join(blocks, deletions).await?;
         if ended.is_empty() && !deletions.ending.is_empty() {
@@ -260,9 +259,9 @@ impl Poller {
         }
     }
 
-    /// Returns the first page of the folder, and true if the index of old versions exists.
-    async fn check<'a>(&'a self, tenant: &'a TenantId) -> Result<(Listing<'a>, bool)> {
-        try_join(Listing::begin(&*self.store, tenant), index::exists(&*self.store, tenant)).await
+    /// Returns the first page of the folder.
+    async fn check<'a>(&'a self, tenant: &'a TenantId) -> Result<Listing<'a>> {
+        Listing::begin(&*self.store, tenant).await
     }
 
     /// Reads both. Each block that existed before has a marker in the result or is in its manifest,

@@ -15,7 +15,6 @@ use crate::{
     CatalogMetrics,
     checkpoint::Checkpoint,
     examples::{block, id, tenant},
-    index,
     meta::{
         COMPACTED_META_NAME, DATA_NAME, META_NAME, NO_COMPACTION_NAME, mark_compacted, object_path,
         write_meta,
@@ -148,7 +147,7 @@ async fn a_thousand_blocks_beside_an_old_index_cost_one_request_each() {
     for number in 0..1000 {
         add(number).await;
     }
-    index::tests::write(&*inner).await;
+    inner.put(&Path::from("acme/metas.jsonl.zst"), "stale".into()).await.unwrap();
     // Now blocks are added, removed and replaced, and one meta is written again.
     for number in 1000..1020 {
         add(number).await;

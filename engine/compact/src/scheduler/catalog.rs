@@ -6,9 +6,9 @@ use std::{collections::HashSet, ops::ControlFlow, sync::Arc, time::Duration};
 use skein_base::error::{ErrorKind, Result};
 use skein_catalog::{
     deletions::list_open_of,
-    index::delete_old_indexes,
     manifest::Manifest,
     markers::{Markers, list_markers, write_deletion_marker},
+    migration::tenant_index,
     poll::Reconciliation,
     replicas::replicas_path,
     restore_lock,
@@ -55,7 +55,8 @@ pub(super) struct TenantCatalog {
     /// The blocks that the last reconciliation has withheld.
     withheld: HashSet<BlockId>,
     foreign_unix_nano: Option<u64>,
-    has_old_index: bool,
+    /// True once the tenant is known to have no index of Skein 0.2 or earlier.
+    lacks_old_index: bool,
 }
 
 /// Returns true if `markers` lacks a live block that had a marker. A reconciliation or a flush may have
@@ -139,7 +140,6 @@ impl TenantCatalog {
         let is_shared = || {
             !view.withheld.is_empty()
                 || !view.unscreened.is_empty()
-                || self.has_old_index
                 || is_within(self.foreign_unix_nano, FOREIGN_WATCH, now)
                 || view.blocklist.known().any(|block| block.tempo.is_some())
         };
@@ -177,10 +177,9 @@ impl TenantCatalog {
         if let Some(last) = self.last_manifest.take_if(|_| found.manifest.is_none()) {
             self.metas.losses.add_segments(pass, &last.segments, &found.unclaimed);
         }
-        if !found.gone.is_empty() || found.has_old_index && !self.has_old_index {
+        if !found.gone.is_empty() {
             self.foreign_unix_nano = self.manifests.last_reconciled_unix_nano;
         }
-        self.has_old_index = found.has_old_index;
         self.withheld = found.withheld.iter().map(|block| block.meta.id).collect();
         self.reconciliations += 1;
         Ok(found)
@@ -323,15 +322,15 @@ impl TenantCatalog {
         Ok(manifest)
     }
 
-    /// Deletes the indexes of earlier versions, when no such version seems to use the folder.
+    /// Deletes the indexes of earlier versions, after a reconciliation has found their blocks.
     pub(super) async fn delete_old_indexes(&mut self, pass: &Pass<'_>) -> Result<()> {
-        if self.has_old_index
-            && !is_within(self.foreign_unix_nano, FOREIGN_WATCH, pass.now())
-            && !pass.parts.has_old_members()
-        {
-            delete_old_indexes(pass.store, pass.id).await?;
-            self.has_old_index = false;
+        if self.lacks_old_index || self.reconciliations == 0 || pass.parts.has_old_members() {
+            return Ok(());
         }
+        if tenant_index::exists(pass.store, pass.id).await? {
+            tenant_index::delete_old_indexes(pass.store, pass.id).await?;
+        }
+        self.lacks_old_index = true;
         Ok(())
     }
 }

@@ -247,23 +247,24 @@ async fn a_block_whose_marker_was_deleted_stays_until_it_is_indexed() {
 }
 
 #[tokio::test]
-async fn blocks_that_an_old_version_wrote_or_merged_are_found() {
+async fn a_reconciliation_finds_the_blocks_that_an_old_version_wrote_or_merged() {
     let bucket = Bucket::new(true).await;
-    index::tests::write(&*bucket.store).await;
+    let reconciled = async || {
+        let poller = bucket.reader().await;
+        poller.reconcile(&tenant()).await.unwrap();
+        poller
+    };
     write_meta(&*bucket.store, &block(4, 0, 10)).await.unwrap();
-    check(&bucket.reader().await, Some(2), &[3, 4]);
+    check(&reconciled().await, Some(2), &[3, 4]);
 
     let merged = BlockMeta { replaces: vec![id(2), id(4)], ..block(5, 0, 10) };
     write_meta(&*bucket.store, &merged).await.unwrap();
-    check(&bucket.reader().await, Some(2), &[3, 5]);
+    check(&reconciled().await, Some(2), &[3, 5]);
     mark_compacted(&*bucket.store, &block(2, 0, 10)).await.unwrap();
-    let poller = bucket.reader().await;
+    let poller = reconciled().await;
     check(&poller, None, &[1, 3, 5]);
     let reconciliation = poller.reconcile(&tenant()).await.unwrap();
-    assert_eq!(
-        (reconciliation.gone, reconciliation.is_corrupt, reconciliation.has_old_index),
-        (vec![2], false, true)
-    );
+    assert_eq!((reconciliation.gone, reconciliation.is_corrupt), (vec![2], false));
 }
 
 #[tokio::test]

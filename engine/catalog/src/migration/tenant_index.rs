@@ -1,5 +1,5 @@
-//! The tenant indexes that versions without new-block markers wrote. Their contents are not read.
-//! If `<tenant>/metas.jsonl.zst` exists, blocks may lack markers, so the directory must be listed.
+//! The indexes that Skein 0.2 and earlier wrote into a tenant's folder. They are never read: the scheduler
+//! finds the blocks of these versions by listing the folder, and then deletes the indexes.
 
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use skein_base::{
@@ -7,20 +7,20 @@ use skein_base::{
     tenant::TenantId,
 };
 
-use super::{
+use crate::{
     meta::{attribute_index_path, tenant_path},
     removal::or_gone,
 };
 
 /// The name of the index in a tenant's folder.
-pub(super) const NAME: &str = "metas.jsonl.zst";
+pub(crate) const NAME: &str = "metas.jsonl.zst";
 
 fn path(tenant: &TenantId) -> Path {
     tenant_path(tenant).join(NAME)
 }
 
 /// Returns true if a tenant has an index. Cost: one request. Errors: `Unavailable`.
-pub(super) async fn exists(store: &dyn ObjectStore, tenant: &TenantId) -> Result<bool> {
+pub async fn exists(store: &dyn ObjectStore, tenant: &TenantId) -> Result<bool> {
     match store.head(&path(tenant)).await.map_err(Error::from) {
         Ok(_) => Ok(true),
         // Some policies deny the question for a missing object.
@@ -41,22 +41,17 @@ pub async fn delete_old_indexes(store: &dyn ObjectStore, tenant: &TenantId) -> R
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     #![allow(clippy::unwrap_used)]
     use object_store::memory::InMemory;
 
     use super::*;
     use crate::examples::tenant;
 
-    /// Writes an index with arbitrary contents.
-    pub(crate) async fn write(store: &dyn ObjectStore) {
-        store.put(&path(&tenant()), "stale".into()).await.unwrap();
-    }
-
     #[tokio::test]
     async fn an_old_index_is_detected_and_deleted() {
         let store = InMemory::new();
-        write(&store).await;
+        store.put(&path(&tenant()), "stale".into()).await.unwrap();
         assert!(exists(&store, &tenant()).await.unwrap());
         delete_old_indexes(&store, &tenant()).await.unwrap();
         assert!(!exists(&store, &tenant()).await.unwrap());
