@@ -57,7 +57,7 @@ const WHOLE_SPANS_MAX: u64 = 60;
 
 const HABITS: Habits = Habits {
     limits: |limits| {
-        (limits.split_spans, limits.settled_spans) = (WHOLE_SPANS_MAX, 4);
+        (limits.split_spans, limits.large_piece_spans) = (WHOLE_SPANS_MAX, 4);
         limits.tables = TableLimits::ALWAYS;
     },
     ..Habits::PLAIN

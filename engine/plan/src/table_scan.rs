@@ -36,8 +36,8 @@ use skein_source::{
     set::SourceSet,
 };
 use skein_summary::tables::{
-    ChunkParts, Cover, Demand, Member, OrScan, ResourceKeys, RowQuery, StoredChunk, TableDirectory,
-    TableQuery, TableReader, absent_from_spans,
+    ChunkParts, CountedBlock, Cover, Demand, OrScan, ResourceKeys, RowQuery, StoredChunk,
+    TableDirectory, TableQuery, TableReader, absent_from_spans,
 };
 
 pub(crate) use self::{discarded::DiscardedScan, series::TableSeries};
@@ -223,7 +223,7 @@ impl TableScan {
         Vec::from_iter(names).join(" ")
     }
 
-    fn member(&self, block: &ChosenBlock) -> Option<(&CoveredSegment, &Member)> {
+    fn member(&self, block: &ChosenBlock) -> Option<(&CoveredSegment, &CountedBlock)> {
         let serial = block.visible.block.serial;
         let own = &self.segments[*self.members.get(&serial)?];
         Some((own, own.directory.members.get(&serial)?))
@@ -364,7 +364,11 @@ impl CoveredSegment {
 
 /// Leaves `block` only the row groups with spans that start in `seconds`. Returns false if there are
 /// none.
-pub(super) fn keep_groups_in(block: &mut ChosenBlock, member: &Member, seconds: &Ranges) -> bool {
+pub(super) fn keep_groups_in(
+    block: &mut ChosenBlock,
+    member: &CountedBlock,
+    seconds: &Ranges,
+) -> bool {
     let mut groups = member.groups_in(seconds);
     groups.retain(|&group| block.has_group(group as usize));
     !block.groups.insert(groups).is_empty()

@@ -244,7 +244,7 @@ pub fn compactor(parts: SchedulerParts, own: &Settings, stop: watch::Receiver<bo
     // With the usual limits, segments of a few spans would have no rollup tables.
     let limits = JobLimits {
         split_spans: own.whole_spans_max,
-        settled_spans: 3,
+        large_piece_spans: 3,
         tables: TableLimits::ALWAYS,
         ..JobLimits::of(&settings)
     };

@@ -186,8 +186,8 @@ pub struct JobLimits {
     pub merged_level: u32,
     /// A split trace with more spans is patched only after a quiet hour.
     pub split_spans: u64,
-    /// A part with this many spans is not copied for a few new ones until its trace is quiet for an hour.
-    pub settled_spans: u64,
+    /// A piece of a trace with this many spans is not copied for a few new ones until its trace is quiet for an hour.
+    pub large_piece_spans: u64,
     /// The memory for the jobs of a process, which runs one at a time.
     pub memory_bytes: u64,
     /// The bounds of rollup tables.
@@ -204,7 +204,7 @@ impl JobLimits {
             merged_bytes: settings.max_block_bytes,
             merged_level: settings.max_compaction_level,
             split_spans: skein_source::split::WHOLE_TRACE_SPANS_MAX,
-            settled_spans: 4096,
+            large_piece_spans: 4096,
             memory_bytes: settings.memory_bytes,
             tables: TableLimits::DEFAULT,
         }

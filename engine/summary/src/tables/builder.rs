@@ -24,7 +24,7 @@ use super::{
     accumulator::Accumulator,
     chunk::{Chunk, Exemplar, Label, Row, StoredChunk, compressed},
     density::{ROWS_PER_KEY, Sample, Traffic},
-    directory::{DroppedDimension, Member, TableChunk, TableDirectory},
+    directory::{CountedBlock, DroppedDimension, TableChunk, TableDirectory},
     extraction::{Extraction, rows_starting_in},
     layout::{
         COUNTS_TABLE, DimensionSet, FINE_TABLES, MONTH_TABLES, SERVICE, SERVICE_MINUTES_TABLE,
@@ -209,7 +209,7 @@ impl TablesBuilder {
 
     /// Declares a member. Each of its visible rows must then be added once, from a frame or from a
     /// chunk. A new member has no `groups` yet, and needs all its frames in order.
-    pub fn add_member(&mut self, serial: u64, meta: &BlockMeta, member: Member) {
+    pub fn add_member(&mut self, serial: u64, meta: &BlockMeta, member: CountedBlock) {
         self.logs.extend(meta.wal.iter().map(|range| range.log.clone()));
         self.directory.members.insert(serial, member);
     }

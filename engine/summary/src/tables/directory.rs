@@ -16,14 +16,14 @@ use crate::bytes::{Reader, corrupt, write_bytes, write_varint};
 
 /// A block that the tables count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct CountedBlock {
     /// The rows that are not counted.
     pub hidden: Ranges,
     /// For each row group its rows, and a superset of the seconds in which its counted spans start.
     pub groups: Vec<(Range<u64>, Ranges)>,
 }
 
-impl Member {
+impl CountedBlock {
     /// Returns true if all visible rows of `block` are counted.
     pub fn counts_all_of(&self, block: &VisibleBlock) -> bool {
         let meta = &block.block.meta;
@@ -83,7 +83,7 @@ pub(super) type DroppedDimension = (usize, Arc<[u8]>, Arc<str>);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableDirectory {
     /// By serial.
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<u64, CountedBlock>,
     /// The chunks of all tables.
     pub chunks: Vec<TableChunk>,
     /// For each table, the seconds in which it lacks rows.
@@ -156,7 +156,7 @@ impl SectionContent for TableDirectory {
         let (mut from, mut all) = (Reader(&bytes), Self::default());
         for _ in 0..from.number::<usize>()? {
             let serial: u64 = from.number()?;
-            let mut member = Member { hidden: read_ranges(&mut from)?, groups: Vec::new() };
+            let mut member = CountedBlock { hidden: read_ranges(&mut from)?, groups: Vec::new() };
             let mut first = 0_u64;
             for _ in 0..from.number::<usize>()? {
                 let end = first.saturating_add(from.number()?);
@@ -188,8 +188,9 @@ impl SectionContent for TableDirectory {
     fn memory_bytes(&self) -> usize {
         const GROUP_BYTES: usize = 80;
         const DROPPED_BYTES: usize = 256;
-        let of_member =
-            |it: &Member| (it.groups.len() + 1) * GROUP_BYTES + size_of_val(it.hidden.ranges());
+        let of_member = |it: &CountedBlock| {
+            (it.groups.len() + 1) * GROUP_BYTES + size_of_val(it.hidden.ranges())
+        };
         self.members.values().map(of_member).sum::<usize>()
             + size_of_val(&*self.chunks)
             + self.dropped.len() * DROPPED_BYTES

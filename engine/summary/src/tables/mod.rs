@@ -67,7 +67,7 @@ pub use self::{
     chunk::{ChunkParts, StoredChunk},
     classes::is_threshold,
     cover::{Cover, Demand},
-    directory::{Member, TableChunk, TableDirectory},
+    directory::{CountedBlock, TableChunk, TableDirectory},
     discarded::{DiscardedBuilder, DiscardedCovers, Mask, start_seconds},
     extraction::{name_needs, rows_starting_in, table_needs},
     filter::{OrScan, TableFilter},

@@ -18,7 +18,7 @@ use skein_spans::{BlockId, sample_rate::SampleRate};
 
 use super::{
     IndexJob, Plan,
-    holders::{Holders, Piece},
+    inputs::{InputBlocks, Piece},
     intake::Budget,
     purge,
 };
@@ -97,7 +97,7 @@ impl Downsampling {
     pub(super) async fn plan(
         &self,
         indexing: &IndexJob<'_>,
-        holders: &mut Holders,
+        inputs: &mut InputBlocks,
         inputs_max: usize,
     ) -> Result<Plan> {
         let (all, own) = (&indexing.manifest.segments, std::slice::from_ref(&self.segment));
@@ -117,24 +117,24 @@ impl Downsampling {
         for visible in blocks.iter().filter(|visible| takes_all || is_urgent(visible)) {
             let (serial, meta) = (visible.block.serial, &visible.block.meta);
             let is_read = worth_reading.contains(serial);
-            if plan.holders.len() >= inputs_max || is_read && !budget.has_room_for(meta) {
+            if plan.inputs.len() >= inputs_max || is_read && !budget.has_room_for(meta) {
                 break;
             }
             if indexing.reads.is_corrupt(meta.id) {
                 continue;
             }
-            let at = holders.add(visible.clone());
+            let at = inputs.add(visible.clone());
             if is_read {
-                match self.pieces(indexing, holders, at).await {
+                match self.pieces(indexing, inputs, at).await {
                     Err(_) if indexing.reads.is_corrupt(meta.id) => continue,
                     pieces => plan.pieces.extend(pieces?),
                 }
                 budget.take(meta);
             } else {
-                holders[at].findings = Some(Vec::new());
+                inputs[at].findings = Some(Vec::new());
             }
-            holders[at].is_downsampled_now = true;
-            plan.holders.insert(at);
+            inputs[at].is_downsampled_now = true;
+            plan.inputs.insert(at);
             serials.push(serial);
         }
         let serials = Ranges::of(serials);
@@ -155,27 +155,27 @@ impl Downsampling {
     pub(super) async fn count_discarded(
         &self,
         indexing: &IndexJob<'_>,
-        holders: &Holders,
+        inputs: &InputBlocks,
         plan: &Plan,
         taken: &BTreeMap<usize, Ranges>,
         tables: &mut Tables,
         out: &mut SegmentWriter,
     ) -> Result<()> {
-        let mut counted: Vec<usize> = plan.holders.iter().copied().collect();
-        counted.retain(|&at| holders[at].meta.total_spans > 0);
+        let mut counted: Vec<usize> = plan.inputs.iter().copied().collect();
+        counted.retain(|&at| inputs[at].meta.total_spans > 0);
         let has_spans = !counted.is_empty();
-        counted.retain(|&at| indexing.counter_of(&holders[at]).is_some());
+        counted.retain(|&at| indexing.counter_of(&inputs[at]).is_some());
         if self.only.is_some() || has_spans && counted.is_empty() {
             return Ok(());
         }
         let mut rows = Vec::new();
         for at in counted {
-            let holder = &holders[at];
-            let all: Ranges = std::iter::once(0..holder.meta.total_spans).collect();
-            let others = holder.hidden.with(taken.get(&at).unwrap_or(&Ranges::default()));
-            rows.push((holder.meta.clone(), all.without(&others)));
+            let input = &inputs[at];
+            let all: Ranges = std::iter::once(0..input.meta.total_spans).collect();
+            let others = input.hidden.with(taken.get(&at).unwrap_or(&Ranges::default()));
+            rows.push((input.meta.clone(), all.without(&others)));
         }
-        let serials = Ranges::of(plan.holders.iter().filter_map(|&at| holders[at].serial));
+        let serials = Ranges::of(plan.inputs.iter().filter_map(|&at| inputs[at].serial));
         let writer = DiscardedWriter {
             limits: indexing.limits,
             deletions: &indexing.deletions,
@@ -197,18 +197,18 @@ impl Downsampling {
         Ok(Ranges::of(hits.into_iter().map(|(_, serial)| serial)))
     }
 
-    /// Returns the visible traces of a holder that stay, and those that a deletion removes. The tables
+    /// Returns the visible traces of an input that stay, and those that a deletion removes. The tables
     /// of discarded spans count the other traces, but not the deleted ones.
     async fn pieces(
         &self,
         indexing: &IndexJob<'_>,
-        holders: &mut Holders,
+        inputs: &mut InputBlocks,
         at: usize,
     ) -> Result<Vec<Piece>> {
-        let (meta, hidden) = (holders[at].meta.clone(), Arc::new(holders[at].hidden.clone()));
+        let (meta, hidden) = (inputs[at].meta.clone(), Arc::new(inputs[at].hidden.clone()));
         let source = indexing.reads.clone().open_input(meta.clone()).await?;
-        purge::examine(indexing, holders, at).await?;
-        let findings = holders[at].findings.iter().flatten().map(|(_, piece)| piece);
+        purge::examine(indexing, inputs, at).await?;
+        let findings = inputs[at].findings.iter().flatten().map(|(_, piece)| piece);
         let is_removed = |piece: &&Piece| {
             indexing.deletions.deletes(piece.trace) && !hidden.overlaps(&piece.rows)
         };

@@ -1,11 +1,16 @@
 //! Keeps the cost of a large, growing trace proportional to its new spans.
 //!
-//! Such a trace stays split, and the manifest lists it. While it could still be patched, only its small
-//! pieces are merged, so it has few pieces and each span is copied a few times. Once it is oversized,
-//! a piece is copied only to drop the spans that another piece has too.
+//! An ordinary split trace is copied whole to a patch whenever spans arrive. A trace that grows for hours
+//! would be copied hundreds of times that way. So it stays split, the manifest lists it, and queries merge
+//! its pieces. They can do that cheaply only if no span is in two pieces, so indexing removes the duplicates:
+//!
+//! - While the trace would still fit a patch, its small pieces are copied to one, and its large pieces stay
+//!   where they are. With pieces of 40,000, 300 and 200 spans, only the last two are copied.
+//! - Once it is oversized, a piece is copied only to drop the spans that another piece has too.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, iter::once, sync::Arc};
 
+use futures::TryStreamExt;
 use skein_base::{
     error::{ErrorKind, Result},
     memory::Pool,
@@ -19,25 +24,27 @@ use skein_source::{
 
 use super::{
     IndexJob,
-    holders::{Holders, Piece},
+    inputs::{InputBlocks, Piece},
 };
 use crate::{jobs::loading::read_rows, uncounted::Uncounted};
 
-/// A piece stays where it is if it has this many times the spans of all smaller ones.
-const SETTLED_FACTOR: u64 = 4;
+/// A large piece has at least this many times the spans of all smaller ones together. So a span is copied
+/// only when its piece grows by a good fraction, which happens a logarithmic number of times.
+const LARGE_FACTOR: u64 = 4;
 
 /// The pieces whose duplicates are looked for together. Their blocks are open at the same time.
 const PIECES_AT_ONCE: usize = 32;
 
-/// Moves the pieces that are too large to be copied for the others to the front, and counts them.
-fn sort_settled(pieces: &mut [Piece], spans_min: u64) -> usize {
-    pieces.sort_by_key(|piece| Reverse(piece.spans()));
-    let mut smaller: u64 = pieces.iter().map(Piece::spans).sum();
-    let settled = pieces.iter().take_while(|piece| {
-        smaller -= piece.spans();
-        piece.spans() >= spans_min.max(SETTLED_FACTOR * smaller)
-    });
-    settled.count()
+/// Returns the number of large pieces, which have at least `spans_min` spans. `pieces` must descend by size.
+fn count_large(pieces: &[Piece], spans_min: u64) -> usize {
+    let mut smaller_spans: u64 = pieces.iter().map(Piece::spans).sum();
+    for (position, piece) in pieces.iter().enumerate() {
+        smaller_spans -= piece.spans();
+        if piece.spans() < spans_min.max(LARGE_FACTOR * smaller_spans) {
+            return position;
+        }
+    }
+    pieces.len()
 }
 
 /// Reads the span ids of listed traces for one job.
@@ -64,51 +71,53 @@ impl<'a> DuplicateFinder<'a> {
         self.checked(id, blocks, self.trace(id, blocks).seconds().await).await
     }
 
-    /// Removes the settled pieces from those of one trace, unless they may have duplicates. So a patch of
-    /// the remaining pieces leaves no span in two blocks. Errors: those of the blocks.
-    pub(super) async fn drop_settled(
+    /// Takes the pieces of one trace, and removes the large ones, which stay in their blocks. The caller
+    /// copies the rest to a patch. A large piece that shares a span with another one is copied too, since
+    /// that is the only way to drop the duplicate. Errors: those of the blocks.
+    pub(super) async fn leave_large_pieces(
         &self,
-        holders: &Holders,
+        inputs: &InputBlocks,
         pieces: &mut Vec<Piece>,
     ) -> Result<()> {
-        let count = sort_settled(pieces, self.indexing.limits.settled_spans);
-        let (id, settled) = (pieces[0].trace, &pieces[..count]);
-        let blocks = self.open_near(holders, pieces, settled).await?;
+        pieces.sort_by_key(|piece| Reverse(piece.spans()));
+        let large = count_large(pieces, self.indexing.limits.large_piece_spans);
+        let id = pieces[0].trace;
+        let blocks = self.open_overlapping(inputs, pieces, &pieces[..large]).await?;
         let trace = self.trace(id, &blocks);
-        for at in (0..count).rev() {
-            let block = holders[pieces[at].holder].meta.id;
+        // Backwards, so that a removal does not move the pieces that are still to be examined.
+        for position in (0..large).rev() {
+            let block = inputs[pieces[position].input].meta.id;
             let is_own = |source: &PartSource| source.id == block;
-            let is_shared = trace.shared_keys(&is_own).await.map(|shared| shared > 0);
-            if !self.checked(id, &blocks, is_shared).await? {
-                pieces.remove(at);
+            let shared_spans = trace.shared_keys(&is_own).await;
+            if self.checked(id, &blocks, shared_spans).await? == 0 {
+                pieces.remove(position);
             }
         }
         Ok(())
     }
 
-    /// Sets the duplicates of `pieces`, which are of one trace. If `is_checked`, its indexed pieces are
-    /// known to share no span. Errors: those of the blocks.
-    pub(super) async fn mark(
+    /// Sets [`Piece::duplicates`] in the pieces of one trace. If `are_indexed_distinct`, an earlier job has
+    /// deduplicated its indexed pieces, so only the new ones are examined. Errors: those of the blocks.
+    pub(super) async fn mark_duplicates(
         &self,
-        holders: &Holders,
+        inputs: &InputBlocks,
         pieces: &mut [Piece],
-        is_checked: bool,
+        are_indexed_distinct: bool,
     ) -> Result<()> {
+        // Pieces of similar times overlap the same blocks, so fewer of these are open at once.
         pieces.sort_by_key(|piece| piece.seconds.start);
-        let open: Vec<Piece> = pieces
-            .iter()
-            .filter(|it| !is_checked || holders[it.holder].serial.is_none())
-            .cloned()
-            .collect();
-        for own in open.chunks(PIECES_AT_ONCE) {
-            let (id, blocks) = (own[0].trace, self.open_near(holders, pieces, own).await?);
+        let mut unexamined = pieces.to_vec();
+        unexamined.retain(|piece| !are_indexed_distinct || inputs[piece.input].serial.is_none());
+        let block_of = |piece: &Piece| inputs[piece.input].meta.id;
+        for batch in unexamined.chunks(PIECES_AT_ONCE) {
+            let id = batch[0].trace;
+            let blocks = self.open_overlapping(inputs, pieces, batch).await?;
             let trace = self.trace(id, &blocks);
             let found = trace
-                .duplicates(|source| own.iter().all(|it| holders[it.holder].meta.id != source.id))
+                .duplicates(|source| batch.iter().all(|piece| block_of(piece) != source.id))
                 .await;
             for (source, _, rows) in self.checked(id, &blocks, found).await? {
-                for piece in pieces.iter_mut().filter(|it| holders[it.holder].meta.id == source.id)
-                {
+                for piece in pieces.iter_mut().filter(|piece| block_of(piece) == source.id) {
                     piece.duplicates = piece.duplicates.with(&rows);
                 }
             }
@@ -116,40 +125,42 @@ impl<'a> DuplicateFinder<'a> {
         Ok(())
     }
 
-    /// Opens the blocks of those `pieces` that may share a span with `chosen`.
-    async fn open_near(
+    /// Opens the blocks of those `pieces` that may share a span with `chosen`. Copies of a span have the
+    /// same start, or both have none.
+    async fn open_overlapping(
         &self,
-        holders: &Holders,
+        inputs: &InputBlocks,
         pieces: &[Piece],
         chosen: &[Piece],
     ) -> Result<Vec<SourceRef>> {
-        let seconds: Ranges = chosen.iter().map(|it| it.seconds.clone()).collect();
-        let (lacks_starts, mut blocks) = (chosen.iter().any(|it| it.may_lack_starts), Vec::new());
+        let seconds: Ranges = chosen.iter().map(|piece| piece.seconds.clone()).collect();
+        let may_lack_starts = chosen.iter().any(|piece| piece.may_lack_starts);
+        let mut blocks = Vec::new();
         for piece in pieces {
-            if seconds.overlaps(&piece.seconds) || lacks_starts && piece.may_lack_starts {
-                let meta = holders[piece.holder].meta.clone();
+            if seconds.overlaps(&piece.seconds) || may_lack_starts && piece.may_lack_starts {
+                let meta = inputs[piece.input].meta.clone();
                 blocks.push(self.indexing.reads.clone().open(meta).await?);
             }
         }
         Ok(blocks)
     }
 
-    /// If `result` shows damage, finds out which of `blocks` has it, so that the job can go on without.
+    /// Returns `result`, which comes from reading trace `id` in `blocks`. Its error does not say which block
+    /// is corrupt, so this reads them again one by one. The job then begins again without that block.
     async fn checked<T>(&self, id: u128, blocks: &[SourceRef], result: Result<T>) -> Result<T> {
-        if result
-            .as_ref()
-            .is_err_and(|it| matches!(it.kind(), ErrorKind::Data | ErrorKind::NotFound))
-        {
-            let wanted = blocks.iter().filter_map(|source| {
-                let rows = source.traces().rows_of(id)?;
-                Some((
-                    source.block()?.meta().clone(),
-                    std::iter::once(rows.start as u64..rows.end as u64).collect(),
-                ))
-            });
-            let mut reads = self.indexing.reads.row_groups(wanted.collect(), 1, read_rows);
-            while futures::TryStreamExt::try_next(&mut reads).await?.is_some() {}
+        let is_damage = |kind| matches!(kind, ErrorKind::Data | ErrorKind::NotFound);
+        if !result.as_ref().is_err_and(|error| is_damage(error.kind())) {
+            return result;
         }
+        let mut wanted = Vec::new();
+        for source in blocks {
+            if let (Some(block), Some(rows)) = (source.block(), source.traces().rows_of(id)) {
+                let rows: Ranges = once(rows.start as u64..rows.end as u64).collect();
+                wanted.push((block.meta().clone(), rows));
+            }
+        }
+        let mut reads = self.indexing.reads.row_groups(wanted, 1, read_rows);
+        while reads.try_next().await?.is_some() {}
         result
     }
 }

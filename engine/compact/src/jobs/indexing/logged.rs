@@ -24,7 +24,7 @@ use skein_spans::{
 
 use super::{
     IndexJob, hidden_by,
-    holders::{Holders, Piece},
+    inputs::{InputBlocks, Piece},
     split::{self, Found},
 };
 use crate::jobs::{
@@ -43,8 +43,8 @@ pub(super) struct Logged {
     records: LogRecords,
     /// The spans that have records.
     keys: BTreeSet<SpanKey>,
-    /// The holders from which traces are copied only for their records.
-    pub(super) holders: BTreeSet<usize>,
+    /// The inputs from which traces are copied only for their records.
+    pub(super) inputs: BTreeSet<usize>,
     /// All objects of the tenant, for the report.
     pub(super) objects: Vec<LoggedObject>,
 }
@@ -71,25 +71,25 @@ impl Logged {
 /// for a tenant without waiting records. Errors: those of the store, `Data` for a corrupt block.
 pub(super) async fn find(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     found: &mut Found,
 ) -> Result<Logged> {
-    let has_new_records = holders.new_blocks().iter().any(|it| it.meta.has_log_records);
+    let has_new_records = inputs.new_blocks().iter().any(|it| it.meta.has_log_records);
     let mut logged = Logged::default();
     if !has_new_records && !indexing.manifest.has_log_records {
         return Ok(logged);
     }
     let mut new: Vec<SourceRef> = Vec::new();
-    for holder in holders.new_blocks() {
-        new.push(indexing.reads.clone().open_input(holder.meta.clone()).await?);
+    for input in inputs.new_blocks() {
+        new.push(indexing.reads.clone().open_input(input.meta.clone()).await?);
     }
-    let candidates = candidates(indexing, holders, &new).await?;
-    let pieces = pieces(indexing, holders, &new, &candidates, found).await?;
-    let spans = pieces_by_span(indexing, holders, &pieces, &candidates).await?;
+    let candidates = candidates(indexing, inputs, &new).await?;
+    let pieces = pieces(indexing, inputs, &new, &candidates, found).await?;
+    let spans = pieces_by_span(indexing, inputs, &pieces, &candidates).await?;
 
     let room_bytes = indexing.limits.job_bytes() / MEMORY_DIVISOR;
     for Candidates { object, is_new, mut keys } in candidates {
-        let is_unseen = |at: &usize| is_new || holders[pieces[*at].holder].serial.is_none();
+        let is_unseen = |at: &usize| is_new || inputs[pieces[*at].input].serial.is_none();
         keys.retain(|key| spans.get(key).is_some_and(|own| own.iter().any(is_unseen)));
         let mut records = LogRecords::default();
         if logged.records.memory_bytes() as u64 > room_bytes && !keys.is_empty() {
@@ -109,11 +109,11 @@ pub(super) async fn find(
         }
     }
 
-    let place = |piece: &Piece| (piece.holder, piece.rows.start);
+    let place = |piece: &Piece| (piece.input, piece.rows.start);
     let mut copied: HashSet<(usize, u64)> = found.traces.iter().flatten().map(place).collect();
     for piece in logged.keys.iter().flat_map(|key| &spans[key]).map(|&at| &pieces[at]) {
         if copied.insert(place(piece)) {
-            logged.holders.insert(piece.holder);
+            logged.inputs.insert(piece.input);
             found.traces.push(vec![piece.clone()]);
         }
     }
@@ -139,12 +139,12 @@ fn id_of((trace, _): &SpanKey) -> u128 {
 /// Reads the keys of all objects. Of the older objects, only keys with a trace in a new block stay.
 async fn candidates(
     indexing: &IndexJob<'_>,
-    holders: &Holders,
+    inputs: &InputBlocks,
     new: &[SourceRef],
 ) -> Result<Vec<Candidates>> {
     let (store, mut reads) = (&*indexing.runner.store, Vec::new());
     // A segment of downsampled blocks is no place for the patches of full ones.
-    let is_needed = !new.is_empty() && holders.new_stage_nanos() == 0;
+    let is_needed = !new.is_empty() && inputs.new_stage_nanos() == 0;
     for object in log_records::list(store, indexing.tenant).await? {
         let read = async move {
             let keys = if is_needed { unless_lost(object.keys(store).await)? } else { Vec::new() };
@@ -159,7 +159,7 @@ async fn candidates(
     while let Some((object, mut keys)) = reads.try_next().await? {
         let (object, bytes): (StoredRecords, _) = (object, keys.len() as u64 * KEY_BYTES);
         let is_new =
-            bytes <= room_bytes && holders.new_blocks().iter().any(|it| it.meta.id == object.block);
+            bytes <= room_bytes && inputs.new_blocks().iter().any(|it| it.meta.id == object.block);
         room_bytes -= if is_new { bytes } else { 0 };
         keys.retain(|key: &SpanKey| {
             (is_new || new_traces.binary_search(&id_of(key)).is_ok())
@@ -174,7 +174,7 @@ async fn candidates(
 /// Returns the visible pieces of the candidates' traces that a patch may take, in the order of their rows.
 async fn pieces(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     new: &[SourceRef],
     candidates: &[Candidates],
     found: &mut Found,
@@ -183,10 +183,10 @@ async fn pieces(
         let own = candidates.iter().filter(|it| it.is_new || !only_new);
         own.flat_map(|it| &it.keys).map(id_of).collect()
     };
-    let arrival = holders.patch_arrival(std::iter::empty());
+    let arrival = inputs.patch_arrival(std::iter::empty());
     let timed = |id| TimedTrace { id, seconds: Ranges::seconds(arrival, arrival) };
     let timed: Vec<TimedTrace> = ids_of(true).into_iter().map(timed).collect();
-    let mut by_trace = split::indexed_pieces(indexing, holders, &timed, found).await?;
+    let mut by_trace = split::indexed_pieces(indexing, inputs, &timed, found).await?;
     split::add_new_pieces(new, ids_of(false).into_iter().collect(), &mut by_trace);
     // An oversized trace would be copied by every job.
     for trace in found.listed.iter().filter(|it| it.distinct_spans.is_some()) {
@@ -194,25 +194,25 @@ async fn pieces(
     }
     let mut pieces: Vec<Piece> = by_trace.into_values().flatten().collect();
     pieces.retain(|piece| {
-        let (spans, bytes) = holders.size_of(std::slice::from_ref(piece));
-        !holders[piece.holder].has_weights()
+        let (spans, bytes) = inputs.size_of(std::slice::from_ref(piece));
+        !inputs[piece.input].has_weights()
             && spans <= indexing.limits.patch_spans
             && bytes <= indexing.limits.patch_bytes()
     });
-    pieces.sort_unstable_by_key(|piece| (piece.holder, piece.rows.start));
+    pieces.sort_unstable_by_key(|piece| (piece.input, piece.rows.start));
     Ok(pieces)
 }
 
 /// Reads the span ids of `pieces`. Returns, for each candidate that is among them, the positions of its pieces.
 async fn pieces_by_span(
     indexing: &IndexJob<'_>,
-    holders: &Holders,
+    inputs: &InputBlocks,
     pieces: &[Piece],
     candidates: &[Candidates],
 ) -> Result<BTreeMap<SpanKey, Vec<usize>>> {
     let keys: HashSet<SpanKey> = candidates.iter().flat_map(|it| &it.keys).copied().collect();
     let rows = hidden_by(pieces.iter()).into_iter();
-    let wanted = rows.map(|(at, rows)| (holders[at].meta.clone(), rows)).collect();
+    let wanted = rows.map(|(at, rows)| (inputs[at].meta.clone(), rows)).collect();
     let read = |GroupRows { source, group, rows, .. }: GroupRows| async move {
         source.read(group, &[Column::SpanId], &[], Some(&rows), &ScanMetrics::default()).await
     };

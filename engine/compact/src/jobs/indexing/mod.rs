@@ -11,7 +11,7 @@
 //! | 5 | `patches` | copies the traces of steps 2 to 4 to patches; their old rows become hidden |
 //! | 6 | `survey` | reads all blocks of the segment, and writes its sections |
 //! | | `large` | keeps large traces from being copied again and again |
-//! | | `holders` | the blocks that an indexing job looks at, and pieces of traces in them |
+//! | | `inputs` | the blocks that an indexing job looks at, and pieces of traces in them |
 //! | | `copying` | lowers the sample rates of copied rows, and masks them |
 //! | | `entries` | collects and sorts postings |
 //!
@@ -20,7 +20,7 @@
 mod copying;
 mod downsampling;
 mod entries;
-mod holders;
+mod inputs;
 mod intake;
 mod large;
 mod logged;
@@ -51,11 +51,11 @@ use skein_spans::BlockId;
 
 use self::{
     downsampling::Downsampling,
-    holders::{Holder, Holders, Piece},
+    inputs::{InputBlock, InputBlocks, Piece},
     logged::Logged,
     patches::{Origin, Patches},
     split::{Found, Search},
-    survey::Member,
+    survey::SurveyedBlock,
 };
 pub(super) use self::{patches::LONG_TRACE_SECONDS, small::is_small};
 use super::{
@@ -93,7 +93,7 @@ struct Plan {
     /// The stage of the new segment.
     stage_nanos: u64,
     /// The positions of the blocks.
-    holders: BTreeSet<usize>,
+    inputs: BTreeSet<usize>,
     /// Their visible traces, except split ones and those that are downsampled away.
     pieces: Vec<Piece>,
     downsampled: Option<Downsampled>,
@@ -178,8 +178,8 @@ pub(super) async fn run(
                 return indexing.report(indexed, out, patches).await;
             }
             Ok(Ending::IndexedBefore(ids)) => indexed_before.extend(ids),
-            Ok(Ending::TooLarge(inputs)) => {
-                inputs_max = inputs / 2;
+            Ok(Ending::TooLarge(count)) => {
+                inputs_max = count / 2;
                 let later = new.drain(inputs_max.min(new.len())..);
                 indexing.reads.close(&later.map(|meta| meta.id).collect::<Vec<_>>());
             }
@@ -191,9 +191,9 @@ pub(super) async fn run(
 }
 
 impl IndexJob<'_> {
-    /// Returns the segment that accounts for the visible rows of `holder`.
-    fn counter_of(&self, holder: &Holder) -> Option<BlockId> {
-        let origin = holder.origin?;
+    /// Returns the segment that accounts for the visible rows of `input`.
+    fn counter_of(&self, input: &InputBlock) -> Option<BlockId> {
+        let origin = input.origin?;
         let segment = self.manifest.segment_of(origin).filter(|it| it.accounts_for(origin))?;
         Some(segment.id)
     }
@@ -204,64 +204,64 @@ impl IndexJob<'_> {
         inputs_max: usize,
         patches: &mut Patches,
     ) -> Result<Ending> {
-        let mut holders = Holders::of_new(new);
+        let mut inputs = InputBlocks::of_new(new);
         let mut found = Found { listed: self.manifest.split.clone(), ..Found::default() };
         let mut logged = Logged::default();
         let mut plan = if let Some(downsampling) = &self.downsampling {
-            downsampling.plan(self, &mut holders, inputs_max).await?
+            downsampling.plan(self, &mut inputs, inputs_max).await?
         } else if let Work::Purge { segment, .. } = self.job.work {
-            purge::plan_indexed(self, &mut holders, segment, inputs_max).await?
+            purge::plan_indexed(self, &mut inputs, segment, inputs_max).await?
         } else {
-            found = match split::find(self, &mut holders).await? {
+            found = match split::find(self, &mut inputs).await? {
                 Search::Found(found) => found,
                 Search::IndexedBefore(ids) => return Ok(Ending::IndexedBefore(ids)),
             };
-            logged = Box::pin(logged::find(self, &mut holders, &mut found)).await?;
+            logged = Box::pin(logged::find(self, &mut inputs, &mut found)).await?;
             self.runner.release_after(spans_of(new)).await;
             found.traces.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
-            purge::plan_new(self, &mut holders, &hidden_by(found.traces.iter().flatten())).await?
+            purge::plan_new(self, &mut inputs, &hidden_by(found.traces.iter().flatten())).await?
         };
         found.listed.retain(|trace| !self.deletions.deletes(trace.id));
         let mut vacating = found.vacating();
         let mut moved = std::mem::take(&mut found.traces);
         let split_rows = hidden_by(moved.iter().flatten());
-        let merged = small::choose(self, &mut holders, &plan, &split_rows).await?;
+        let merged = small::choose(self, &mut inputs, &plan, &split_rows).await?;
         // Two segments that have not been compared yet may share a trace. If its part moves out of
         // one of them, only the new segment can still find the other part.
         let is_uncompared = self.manifest.segments.iter().any(|segment| segment.compared_from > 0);
-        let mut leaving = merged.holders.union(&plan.holders).chain(&logged.holders);
-        if is_uncompared && leaving.any(|&at| holders[at].serial.is_some()) {
+        let mut leaving = merged.inputs.union(&plan.inputs).chain(&logged.inputs);
+        if is_uncompared && leaving.any(|&at| inputs[at].serial.is_some()) {
             found.compared_from = self.manifest.next_serial;
         }
         moved.extend(plan.pieces.drain(..).chain(merged.pieces).map(|piece| vec![piece]));
         let taken = hidden_by(moved.iter().flatten());
-        for at in taken.keys().chain(&merged.holders).copied().collect::<BTreeSet<_>>() {
-            purge::examine(self, &mut holders, at).await?;
+        for at in taken.keys().chain(&merged.inputs).copied().collect::<BTreeSet<_>>() {
+            purge::examine(self, &mut inputs, at).await?;
         }
         moved.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
-        let sorted = patches::sort(self, &holders, moved);
-        let mut written = patches.write(self, &holders, &plan, &logged, sorted).await?;
+        let sorted = patches::sort(self, &inputs, moved);
+        let mut written = patches.write(self, &inputs, &plan, &logged, sorted).await?;
 
         // Only a patch can take over the `wal` of a block, even of one without spans.
         let is_emptied = |at: usize| {
-            let is_touched = taken.contains_key(&at) || merged.holders.contains(&at);
-            let is_hidden = is_touched && holders[at].visible_spans(taken.get(&at)) == 0;
-            !written.is_empty() && (is_hidden || plan.holders.contains(&at))
+            let is_touched = taken.contains_key(&at) || merged.inputs.contains(&at);
+            let is_hidden = is_touched && inputs[at].visible_spans(taken.get(&at)) == 0;
+            !written.is_empty() && (is_hidden || plan.inputs.contains(&at))
         };
         let (emptied, staying): (Vec<usize>, Vec<usize>) =
-            (0..holders.len()).partition(|&at| is_emptied(at));
+            (0..inputs.len()).partition(|&at| is_emptied(at));
         if let Some((last, _)) = written.last_mut() {
-            let metas = || emptied.iter().map(|&at| &holders[at].meta);
+            let metas = || emptied.iter().map(|&at| &inputs[at].meta);
             last.replaces = metas().map(|meta| meta.id).collect();
             last.wal = WalRange::merge(metas().flat_map(|meta| meta.wal.clone()).collect());
         }
-        let met = purge::met(self, &holders, &taken, &emptied);
+        let met = purge::met(self, &inputs, &taken, &emptied);
 
         let mut members = Vec::new();
         let mut hidden_rows = DeletionVectors::default();
-        for at in staying.into_iter().filter(|&at| holders[at].serial.is_none()) {
+        for at in staying.into_iter().filter(|&at| inputs[at].serial.is_none()) {
             let serial = self.manifest.next_serial + members.len() as u64;
-            let (meta, hidden) = (holders[at].meta.clone(), taken.get(&at).cloned());
+            let (meta, hidden) = (inputs[at].meta.clone(), taken.get(&at).cloned());
             hidden_rows.0.extend(hidden.clone().map(|rows| (serial, rows)));
             for position in vacating.remove(&at).unwrap_or_default() {
                 let serials = &mut found.vacated[position].1;
@@ -269,16 +269,16 @@ impl IndexJob<'_> {
             }
             let origin = if meta.downsampled.is_some() { Origin::Unknown } else { Origin::Itself };
             let hidden = hidden.unwrap_or_default();
-            members.push(Member { serial, meta, hidden, is_patch: false, origin });
+            members.push(SurveyedBlock { serial, meta, hidden, is_patch: false, origin });
         }
         for (meta, origin) in written {
             let (serial, meta) = (self.manifest.next_serial + members.len() as u64, Arc::new(meta));
             let hidden = Ranges::default();
-            members.push(Member { serial, meta, hidden, is_patch: true, origin });
+            members.push(SurveyedBlock { serial, meta, hidden, is_patch: true, origin });
         }
         for (&at, rows) in &taken {
             // A block that is downsampled now is dropped as a whole.
-            if let Some(serial) = holders[at].serial.filter(|_| !holders[at].is_downsampled_now) {
+            if let Some(serial) = inputs[at].serial.filter(|_| !inputs[at].is_downsampled_now) {
                 hidden_rows.0.insert(serial, rows.clone());
             }
         }
@@ -286,25 +286,26 @@ impl IndexJob<'_> {
         let mut out = SegmentWriter::new(self.runner.store.clone(), self.tenant, self.job.id);
         let mut segment = None;
         if !members.is_empty() {
-            let inputs = new.len().max(plan.holders.len());
-            let surveyed = survey::read(self, &members, inputs > 1, &mut out).await?;
-            let Some(surveyed) = surveyed else { return Ok(Ending::TooLarge(inputs)) };
+            let count = new.len().max(plan.inputs.len());
+            let surveyed = survey::read(self, &members, count > 1, &mut out).await?;
+            let Some(surveyed) = surveyed else { return Ok(Ending::TooLarge(count)) };
             let (mut sections, blocks);
             (sections, blocks, out) = surveyed.write(self, &members, out).await?;
             if let (Some(downsampling), Some(tables)) = (&self.downsampling, &mut sections.tables) {
                 Box::pin(
-                    downsampling.count_discarded(self, &holders, &plan, &taken, tables, &mut out),
+                    downsampling.count_discarded(self, &inputs, &plan, &taken, tables, &mut out),
                 )
                 .await?;
             }
             let sections = IndexSegment {
                 compared_from: found.compared_from,
-                ..self.with_inputs(sections, &holders, &plan, &met)
+                ..self.with_inputs(sections, &inputs, &plan, &met)
             };
             segment = Some(self.describe(sections, &blocks, &hidden_rows, &mut out)?);
         }
-        let of_patch = |member: &Member| member.is_patch.then_some((member.serial, member.meta.id));
-        let of_emptied = |&at: &usize| (holders[at].serial, holders[at].meta.clone());
+        let of_patch =
+            |member: &SurveyedBlock| member.is_patch.then_some((member.serial, member.meta.id));
+        let of_emptied = |&at: &usize| (inputs[at].serial, inputs[at].meta.clone());
         let indexed = Indexed {
             first_serial: self.manifest.next_serial,
             segment,
@@ -315,7 +316,7 @@ impl IndexJob<'_> {
             vacated: self.manifest.vacated_with(found.vacated),
             examined: found.examined,
             unreadable: Vec::new(),
-            inputs: Ranges::of(plan.holders.iter().filter_map(|&at| holders[at].serial)),
+            inputs: Ranges::of(plan.inputs.iter().filter_map(|&at| inputs[at].serial)),
             downsampled: plan.downsampled,
             deletions: self.deletions.ids(),
             met,
@@ -330,26 +331,26 @@ impl IndexJob<'_> {
     fn with_inputs(
         &self,
         segment: IndexSegment,
-        holders: &Holders,
+        inputs: &InputBlocks,
         plan: &Plan,
         met: &[Met],
     ) -> IndexSegment {
-        let inputs = || plan.holders.iter().map(|&at| &holders[at]);
+        let replaced = || plan.inputs.iter().map(|&at| &inputs[at]);
         // Its tables of discarded spans and its gaps concern the times of spans that no patch has.
-        let mut times: Ranges = inputs().flat_map(|it| it.times.ranges().to_vec()).collect();
-        let arrival = inputs().map(|it| it.meta.created_unix_nano).max().unwrap_or(0);
+        let mut times: Ranges = replaced().flat_map(|it| it.times.ranges().to_vec()).collect();
+        let arrival = replaced().map(|it| it.meta.created_unix_nano).max().unwrap_or(0);
         if self.downsampling.as_ref().is_some_and(|it| it.only.is_some()) {
             // Kept traces may stay for years. A dropped span with a wrong end must not make queries read them.
             times = downsampled_seconds(&times, arrival);
         }
-        let is_complete = |holder: &Holder| {
-            let segment = holder.serial.and_then(|serial| self.manifest.segment_of(serial));
-            holder.meta.downsampled.is_none() || segment.is_some_and(|it| it.has_kept_all)
+        let is_complete = |input: &InputBlock| {
+            let segment = input.serial.and_then(|serial| self.manifest.segment_of(serial));
+            input.meta.downsampled.is_none() || segment.is_some_and(|it| it.has_kept_all)
         };
         IndexSegment {
             has_kept_all: self.downsampling.as_ref().is_none_or(|it| it.keeps_all)
-                && holders.iter().any(Holder::has_weights)
-                && holders.iter().all(is_complete),
+                && inputs.iter().any(InputBlock::has_weights)
+                && inputs.iter().all(is_complete),
             last_arrival_unix_nano: arrival,
             times: met.iter().fold(times, |all, met| all.with(&met.times)),
             stage_nanos: plan.stage_nanos,
@@ -421,11 +422,11 @@ fn spans_of(blocks: &[Arc<BlockMeta>]) -> u64 {
     blocks.iter().map(|meta| meta.total_spans).sum()
 }
 
-/// Returns the rows of these pieces, by the position of their holder.
+/// Returns the rows of these pieces, by the position of their input.
 fn hidden_by<'a>(pieces: impl Iterator<Item = &'a Piece>) -> BTreeMap<usize, Ranges> {
     let mut rows: BTreeMap<usize, Vec<_>> = BTreeMap::new();
     for piece in pieces {
-        rows.entry(piece.holder).or_default().push(piece.rows.clone());
+        rows.entry(piece.input).or_default().push(piece.rows.clone());
     }
-    rows.into_iter().map(|(holder, rows)| (holder, rows.into_iter().collect())).collect()
+    rows.into_iter().map(|(input, rows)| (input, rows.into_iter().collect())).collect()
 }

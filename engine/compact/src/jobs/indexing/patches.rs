@@ -25,7 +25,7 @@ use super::{
     IndexJob, Plan,
     copying::{self, Copied},
     hidden_by,
-    holders::{Holder, Holders, Piece},
+    inputs::{InputBlock, InputBlocks, Piece},
     logged::Logged,
 };
 use crate::{
@@ -66,21 +66,25 @@ pub(super) struct Kind {
 pub(super) type Sorted = BTreeMap<Kind, Vec<Vec<Piece>>>;
 
 /// Sorts traces by the kind of their patch.
-pub(super) fn sort(indexing: &IndexJob<'_>, holders: &Holders, traces: Vec<Vec<Piece>>) -> Sorted {
-    let counters: Vec<_> = holders.iter().map(|holder| indexing.counter_of(holder)).collect();
+pub(super) fn sort(
+    indexing: &IndexJob<'_>,
+    inputs: &InputBlocks,
+    traces: Vec<Vec<Piece>>,
+) -> Sorted {
+    let counters: Vec<_> = inputs.iter().map(|input| indexing.counter_of(input)).collect();
     // The blocks that one segment accounts for share its fate, so one serial can stand for all of them.
     let mut serials: BTreeMap<BlockId, u64> = BTreeMap::new();
     let window_nanos = indexing.merged_window_nanos.unwrap_or(0).max(24 * HOUR_NANOS);
-    let arrival = |it: &Vec<Piece>| holders.patch_arrival(it.iter().map(|it| &holders[it.holder]));
+    let arrival = |it: &Vec<Piece>| inputs.patch_arrival(it.iter().map(|it| &inputs[it.input]));
     let (mut sorted, oldest) = (Sorted::new(), traces.iter().map(arrival).min().unwrap_or(0));
     for pieces in traces {
-        let (first, holder) = (&pieces[0], &holders[pieces[0].holder]);
-        let is_ordinary = !pieces.iter().any(|piece| holders[piece.holder].has_weights());
+        let (first, input) = (&pieces[0], &inputs[pieces[0].input]);
+        let is_ordinary = !pieces.iter().any(|piece| inputs[piece.input].has_weights());
         let is_unchanged =
-            pieces.len() == 1 && first.duplicates.is_empty() && !holder.has_finding(first.trace);
+            pieces.len() == 1 && first.duplicates.is_empty() && !input.has_finding(first.trace);
         let is_unaccounted =
-            |it: &Piece| holders[it.holder].has_weights() && counters[it.holder].is_none();
-        let origin = match counters[first.holder].zip(holder.origin) {
+            |it: &Piece| inputs[it.input].has_weights() && counters[it.input].is_none();
+        let origin = match counters[first.input].zip(input.origin) {
             _ if pieces.iter().any(is_unaccounted) => Origin::Unknown,
             Some((counter, serial)) if is_unchanged && !is_ordinary => {
                 Origin::Block(*serials.entry(counter).or_insert(serial))
@@ -139,7 +143,7 @@ impl Patches {
     pub(super) async fn write(
         &mut self,
         indexing: &IndexJob<'_>,
-        holders: &Holders,
+        inputs: &InputBlocks,
         plan: &Plan,
         logged: &Logged,
         sorted: Sorted,
@@ -149,63 +153,62 @@ impl Patches {
             // Row groups are sorted by time too, so few of them are needed for more than one patch.
             traces.sort_by_cached_key(|pieces| {
                 let first = pieces.iter().min_by_key(|piece| piece.seconds.start);
-                first.map(|piece| (Reverse(piece.seconds.start), piece.holder, piece.rows.start))
+                first.map(|piece| (Reverse(piece.seconds.start), piece.input, piece.rows.start))
             });
             let mut rest = traces.as_slice();
             while !rest.is_empty() {
-                let (own, later) = rest.split_at(fitting(indexing, holders, rest));
-                let (meta, sources) = self.write_one(indexing, holders, logged, own).await?;
-                let sources: Vec<&Holder> = sources.into_iter().map(|at| &holders[at]).collect();
+                let (own, later) = rest.split_at(fitting(indexing, inputs, rest));
+                let (meta, sources) = self.write_one(indexing, inputs, logged, own).await?;
+                let sources: Vec<&InputBlock> = sources.into_iter().map(|at| &inputs[at]).collect();
                 let downsampled =
                     (!kind.is_ordinary).then(|| downsampled(indexing, plan, &sources, own));
-                written.push((completed(meta, holders, &sources, downsampled), kind.origin));
+                written.push((completed(meta, inputs, &sources, downsampled), kind.origin));
                 rest = later;
             }
         }
         // Only a block that replaces the inputs keeps them from counting again after a crash.
-        if written.is_empty() && !plan.holders.is_empty() {
-            let (meta, _) = self.write_one(indexing, holders, logged, &[]).await?;
-            let sources: Vec<&Holder> = plan.holders.iter().map(|&at| &holders[at]).collect();
+        if written.is_empty() && !plan.inputs.is_empty() {
+            let (meta, _) = self.write_one(indexing, inputs, logged, &[]).await?;
+            let sources: Vec<&InputBlock> = plan.inputs.iter().map(|&at| &inputs[at]).collect();
             let downsampled = (plan.stage_nanos > 0).then(|| Downsampled {
                 kept_until_unix_nano: None,
                 ..downsampled(indexing, plan, &sources, &[])
             });
-            written.push((completed(meta, holders, &sources, downsampled), Origin::Unknown));
+            written.push((completed(meta, inputs, &sources, downsampled), Origin::Unknown));
         }
         Ok(written)
     }
 
-    /// Writes one patch, and returns the positions of the holders that it has rows of.
+    /// Writes one patch, and returns the positions of the inputs that it has rows of.
     async fn write_one(
         &mut self,
         indexing: &IndexJob<'_>,
-        holders: &Holders,
+        inputs: &InputBlocks,
         logged: &Logged,
         traces: &[Vec<Piece>],
     ) -> Result<(BlockMeta, Vec<usize>)> {
         let rows = hidden_by(traces.iter().flatten());
         let sources: Vec<usize> = rows.keys().copied().collect();
-        let wanted = rows.into_iter().map(|(at, rows)| (holders[at].meta.clone(), rows)).collect();
+        let wanted = rows.into_iter().map(|(at, rows)| (inputs[at].meta.clone(), rows)).collect();
         let mut batches = indexing.reads.row_groups(wanted, READS_AT_ONCE, read_rows);
         let mut in_order: Vec<&Piece> = traces.iter().flatten().collect();
-        in_order.sort_unstable_by_key(|piece| (piece.holder, piece.rows.start));
+        in_order.sort_unstable_by_key(|piece| (piece.input, piece.rows.start));
         let (mut builder, mut unpacked, mut left) = (SpanBuilder::default(), 0, &in_order[..]);
         while let Some((GroupRows { block, source, group, .. }, batch)) = batches.try_next().await?
         {
-            let (holder, group) = (&holders[sources[block]], &source.row_groups()[group]);
+            let (input, group) = (&inputs[sources[block]], &source.row_groups()[group]);
             let end = (sources[block], u64::from(group.first_row) + u64::from(group.rows));
             let own;
-            (own, left) =
-                left.split_at(left.partition_point(|it| (it.holder, it.rows.start) < end));
+            (own, left) = left.split_at(left.partition_point(|it| (it.input, it.rows.start) < end));
             let copied = |piece: &&Piece| Copied {
                 trace: piece.trace,
                 rows: piece.spans() as usize,
                 sample_rate: piece.sample_rate,
                 duplicates: piece.duplicates.clone(),
-                is_masked: holder.has_finding(piece.trace),
+                is_masked: input.has_finding(piece.trace),
             };
             let copied: Vec<Copied> = own.iter().map(copied).collect();
-            unpacked += holder
+            unpacked += input
                 .prorated(source.block().map_or(0, span_bytes), batch.num_rows() as u64)
                 .max(own.iter().map(|piece| piece.large_bytes).sum());
             let deletions = indexing.deletions.clone();
@@ -213,7 +216,7 @@ impl Patches {
                 copying::append(&mut builder, batch, &source, &copied, &deletions)?;
                 Ok(builder)
             });
-            builder = indexing.reads.checked(&holder.meta, appended.await).await?;
+            builder = indexing.reads.checked(&input.meta, appended.await).await?;
         }
         let expected: u64 = traces.iter().flatten().map(Piece::distinct_spans).sum();
         if builder.len() as u64 != expected {
@@ -287,13 +290,13 @@ impl Drop for Patches {
 /// Fills in the fields of a patch's meta that follow from the blocks whose rows it has.
 fn completed(
     meta: BlockMeta,
-    holders: &Holders,
-    sources: &[&Holder],
+    inputs: &InputBlocks,
+    sources: &[&InputBlock],
     downsampled: Option<Downsampled>,
 ) -> BlockMeta {
-    let level = sources.iter().map(|holder| holder.meta.compaction_level).max();
+    let level = sources.iter().map(|input| input.meta.compaction_level).max();
     BlockMeta {
-        created_unix_nano: holders.patch_arrival(sources.iter().copied()),
+        created_unix_nano: inputs.patch_arrival(sources.iter().copied()),
         compaction_level: level.unwrap_or_default().saturating_add(1),
         replication_factor: 1,
         downsampled,
@@ -305,15 +308,15 @@ fn completed(
 fn downsampled(
     indexing: &IndexJob<'_>,
     plan: &Plan,
-    sources: &[&Holder],
+    sources: &[&InputBlock],
     traces: &[Vec<Piece>],
 ) -> Downsampled {
     // The patch of a late span lies in a segment of today, which has no gaps and is downsampled anyway.
     if plan.stage_nanos == 0 {
         return Downsampled::default();
     }
-    let copied = sources.iter().filter(|holder| !holder.is_downsampled_now);
-    let mut ends = Vec::from_iter(earliest_kept_end(copied.map(|holder| &*holder.meta)));
+    let copied = sources.iter().filter(|input| !input.is_downsampled_now);
+    let mut ends = Vec::from_iter(earliest_kept_end(copied.map(|input| &*input.meta)));
     let mut has_gaps = sources.iter().any(|it| it.meta.downsampled.is_some_and(|it| it.has_gaps));
     if let Some(downsampling) = &indexing.downsampling {
         ends.extend(
@@ -329,14 +332,14 @@ fn downsampled(
 }
 
 /// Returns how many of the first traces fit into one patch, at least one.
-fn fitting(indexing: &IndexJob<'_>, holders: &Holders, traces: &[Vec<Piece>]) -> usize {
+fn fitting(indexing: &IndexJob<'_>, inputs: &InputBlocks, traces: &[Vec<Piece>]) -> usize {
     let (mut spans, mut bytes, mut stored_bytes) = (0, 0u64, 0u64);
     let fits = |pieces: &&Vec<Piece>| {
-        let own = holders.size_of(pieces);
+        let own = inputs.size_of(pieces);
         (spans, bytes) = (spans + own.0, bytes.saturating_add(own.1));
         for piece in pieces.iter() {
-            let holder = &holders[piece.holder];
-            stored_bytes += holder.prorated(holder.meta.data_bytes, piece.spans());
+            let input = &inputs[piece.input];
+            stored_bytes += input.prorated(input.meta.data_bytes, piece.spans());
         }
         spans <= indexing.limits.patch_spans
             && bytes <= indexing.limits.patch_bytes()

@@ -11,22 +11,22 @@ use skein_spans::BlockId;
 
 use super::{
     IndexJob, Plan,
-    holders::{Holders, Piece},
+    inputs::{InputBlocks, Piece},
     intake::Budget,
 };
 use crate::jobs::{deletions::Finding, outcome::Met};
 
 /// Replaces the new blocks that have findings. `newly_hidden` has the rows of split traces by
-/// holder. Errors: those of the store, `Data`.
+/// input. Errors: those of the store, `Data`.
 pub(super) async fn plan_new(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     newly_hidden: &BTreeMap<usize, Ranges>,
 ) -> Result<Plan> {
-    let mut plan = Plan { stage_nanos: holders.new_stage_nanos(), ..Plan::default() };
-    for at in 0..holders.new_blocks().len() {
-        if examine(indexing, holders, at).await? {
-            replace(indexing, holders, at, newly_hidden.get(&at), &mut plan).await?;
+    let mut plan = Plan { stage_nanos: inputs.new_stage_nanos(), ..Plan::default() };
+    for at in 0..inputs.new_blocks().len() {
+        if examine(indexing, inputs, at).await? {
+            replace(indexing, inputs, at, newly_hidden.get(&at), &mut plan).await?;
         }
     }
     Ok(plan)
@@ -36,7 +36,7 @@ pub(super) async fn plan_new(
 /// findings. Replaces up to `inputs_max` of these. Errors: those of the store, `Data`.
 pub(super) async fn plan_indexed(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     first: BlockId,
     inputs_max: usize,
 ) -> Result<Plan> {
@@ -60,15 +60,15 @@ pub(super) async fn plan_indexed(
         let mut left = Vec::new();
         for visible in blocks {
             let (serial, meta) = (visible.block.serial, visible.block.meta.clone());
-            if plan.holders.len() >= inputs_max || !budget.has_room_for(&meta) {
+            if plan.inputs.len() >= inputs_max || !budget.has_room_for(&meta) {
                 left.push(serial..u64::MAX);
                 break;
             }
-            let at = holders.add(visible);
+            let at = inputs.add(visible);
             let mut has_findings = Ok(false);
             if !indexing.reads.is_corrupt(meta.id) {
                 has_findings = match indexing.reads.clone().open_input(meta.clone()).await {
-                    Ok(_) => examine(indexing, holders, at).await,
+                    Ok(_) => examine(indexing, inputs, at).await,
                     Err(error) => Err(error),
                 };
             }
@@ -76,7 +76,7 @@ pub(super) async fn plan_indexed(
                 left.push(serial..serial + 1);
             } else if has_findings? {
                 budget.take(&meta);
-                replace(indexing, holders, at, None, &mut plan).await?;
+                replace(indexing, inputs, at, None, &mut plan).await?;
             } else {
                 indexing.reads.close(&[meta.id]);
             }
@@ -87,7 +87,7 @@ pub(super) async fn plan_indexed(
             let done = segment.serials.without(&left.into_iter().collect());
             plan.purged_serials = plan.purged_serials.with(&done);
         }
-        if !plan.holders.is_empty() {
+        if !plan.inputs.is_empty() {
             plan.stage_nanos = segment.stage_nanos;
             break;
         }
@@ -101,72 +101,70 @@ fn was_examined(indexing: &IndexJob<'_>, serial: u64) -> bool {
     purges.all(|purge| purge.is_some_and(|it| it.examined.contains(serial)))
 }
 
-/// Looks for findings in a holder, once, and returns true if it has any. Errors: those of the store,
+/// Looks for findings in an input, once, and returns true if it has any. Errors: those of the store,
 /// `Data`.
 pub(super) async fn examine(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     at: usize,
 ) -> Result<bool> {
-    let holder = &holders[at];
-    if let Some(findings) = &holder.findings {
+    let input = &inputs[at];
+    if let Some(findings) = &input.findings {
         return Ok(!findings.is_empty());
     }
-    let segment = holder.serial.and_then(|serial| indexing.manifest.segment_of(serial));
+    let segment = input.serial.and_then(|serial| indexing.manifest.segment_of(serial));
     let mut findings = Vec::new();
     if !indexing.deletions.is_empty()
         && !segment.is_some_and(|it| indexing.deletions.have_purged(it))
     {
-        let source = indexing.reads.clone().open(holder.meta.clone()).await?;
+        let source = indexing.reads.clone().open(input.meta.clone()).await?;
         let found = indexing.deletions.findings(&source).await;
-        for Finding { deletion, trace, rows } in indexing.reads.checked(&holder.meta, found).await?
-        {
+        for Finding { deletion, trace, rows } in indexing.reads.checked(&input.meta, found).await? {
             findings.push((deletion, Piece::new(at, &source, trace, rows)));
         }
     }
     findings.sort_by_key(|(_, piece)| piece.trace);
     let has_findings = !findings.is_empty();
-    holders[at].findings = Some(findings);
+    inputs[at].findings = Some(findings);
     Ok(has_findings)
 }
 
-/// Adds a holder and its visible traces to the plan.
+/// Adds an input and its visible traces to the plan.
 async fn replace(
     indexing: &IndexJob<'_>,
-    holders: &Holders,
+    inputs: &InputBlocks,
     at: usize,
     newly_hidden: Option<&Ranges>,
     plan: &mut Plan,
 ) -> Result<()> {
-    let source = indexing.reads.clone().open(holders[at].meta.clone()).await?;
-    let hidden = holders[at].hidden.with(newly_hidden.unwrap_or(&Ranges::default()));
-    plan.holders.insert(at);
+    let source = indexing.reads.clone().open(inputs[at].meta.clone()).await?;
+    let hidden = inputs[at].hidden.with(newly_hidden.unwrap_or(&Ranges::default()));
+    plan.inputs.insert(at);
     plan.pieces.extend(Piece::visible(at, &source, &hidden));
     Ok(())
 }
 
 /// Returns the work that the indexing job has done for each deletion. `hidden` has the rows that it has
-/// copied or removed, and `emptied` the holders that it replaces, ascending.
+/// copied or removed, and `emptied` the inputs that it replaces, ascending.
 pub(super) fn met(
     indexing: &IndexJob<'_>,
-    holders: &Holders,
+    inputs: &InputBlocks,
     hidden: &BTreeMap<usize, Ranges>,
     emptied: &[usize],
 ) -> Vec<Met> {
     let of_deletion = |(number, deletion): (usize, BlockId)| {
         let (mut met, mut times) = (Met { deletion, ..Met::default() }, Vec::new());
-        for (at, holder) in holders.iter().enumerate() {
+        for (at, input) in inputs.iter().enumerate() {
             let (is_emptied, known) = (emptied.binary_search(&at).is_ok(), times.len());
-            for (_, piece) in holder.findings.iter().flatten().filter(|(own, _)| *own == number) {
+            for (_, piece) in input.findings.iter().flatten().filter(|(own, _)| *own == number) {
                 if is_emptied || hidden.get(&at).is_some_and(|rows| rows.overlaps(&piece.rows)) {
                     times.push(piece.seconds.clone());
                     times.extend(piece.may_lack_starts.then_some(0..1));
-                    met.spans +=
-                        if holder.hidden.overlaps(&piece.rows) { 0 } else { piece.spans() };
+                    met.spans += if input.hidden.overlaps(&piece.rows) { 0 } else { piece.spans() };
                 }
             }
             if times.len() > known {
-                met.replaced.extend(is_emptied.then_some(holder.meta.id));
+                met.replaced.extend(is_emptied.then_some(input.meta.id));
             }
         }
         (!times.is_empty()).then(|| Met { times: times.into_iter().collect(), ..met })

@@ -1,7 +1,13 @@
-//! Chooses the blocks whose visible traces all go to patches: small blocks, and blocks that are a
-//! quarter hidden. Only blocks that arrived in the same window as the newest new block are chosen.
-//! So merging prolongs the life of a span by at most one window. Downsampled blocks are merged only with
-//! those of their stage, and only if the same rollup counts them, or none.
+//! Chooses the blocks that an indexing job merges: it copies all their visible traces to patches.
+//!
+//! A quiet tenant flushes many small blocks, and each costs a query requests. A block that is a quarter hidden
+//! wastes space and reads. Both kinds are merged, within two restrictions:
+//!
+//! - A patch gets the arrival of its newest source. So only blocks of one arrival window are merged, which
+//!   prolongs the life of a span by at most that window.
+//! - Downsampled blocks are merged only with those of the same stage whose origin is in the same segment.
+//!
+//! [`choose`] collects the candidates, [`select`] weighs them by size, and [`visible_pieces`] opens the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +19,11 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{IndexedBlock, if_readable},
 };
+use skein_spans::BlockId;
 
 use super::{
     IndexJob, Plan,
-    holders::{Holder, Holders, Piece},
+    inputs::{InputBlock, InputBlocks, Piece},
 };
 use crate::jobs::{JobLimits, reading::OPENS_AT_ONCE};
 
@@ -44,28 +51,35 @@ const SIZE_RATIO_MAX: u64 = 8;
 const COSTLY_SIZE_RATIO_MAX: u64 = 2;
 const CHEAP_BYTES_MAX: u64 = 1 << 20;
 
-/// Stands for the traces that a downsampling job keeps, as if they were a new block.
-const KEPT_TRACES: usize = usize::MAX;
-
 /// The blocks that are merged.
 #[derive(Default)]
 pub(super) struct Merged {
-    /// The positions of the blocks.
-    pub(super) holders: BTreeSet<usize>,
+    /// Their positions among the inputs of the job.
+    pub(super) inputs: BTreeSet<usize>,
     /// Their traces that are still visible.
     pub(super) pieces: Vec<Piece>,
 }
 
-/// The visible part of a block.
+/// Spans that may be merged, with their size.
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
-    holder: usize,
+    source: Source,
     spans: u64,
     traces: u64,
     bytes: u64,
     is_indexed: bool,
     is_small: bool,
     is_quarter_hidden: bool,
+}
+
+/// The place of a candidate's spans.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// The visible rows of the input at this position.
+    Block(usize),
+    /// The traces that a downsampling job retains. They go to a patch anyway, but make it worthwhile to add
+    /// small blocks to that patch.
+    RetainedTraces,
 }
 
 /// The amounts that an indexing job may still merge.
@@ -98,82 +112,126 @@ impl Room {
     }
 }
 
-/// Chooses blocks, and adds the indexed ones to `holders`. `newly_hidden` has the rows of split
-/// traces by holder. Errors: those of the store, `Data`.
+/// Chooses blocks, and adds the indexed ones to `inputs`. `newly_hidden` has the rows of split traces, by
+/// the position of their input. Errors: those of the store, `Data`.
 pub(super) async fn choose(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     plan: &Plan,
     newly_hidden: &BTreeMap<usize, Ranges>,
 ) -> Result<Merged> {
-    let inputs = holders.new_blocks().iter().chain(plan.holders.iter().map(|&at| &holders[at]));
-    let newest = inputs.max_by_key(|holder| holder.meta.created_unix_nano);
-    let (Some(window_nanos), Some(newest)) = (indexing.merged_window_nanos, newest) else {
-        return Ok(Merged::default());
-    };
-    let (arrival, counter) = (newest.meta.created_unix_nano, indexing.counter_of(newest));
-    let is_alike = |holder: &Holder| match holder.meta.downsampled {
-        None => plan.stage_nanos == 0,
-        Some(downsampled) => {
-            plan.stage_nanos > 0
-                && downsampled.stage_nanos == plan.stage_nanos
-                && indexing.counter_of(holder) == counter
-        }
-    };
-    let window = arrival / window_nanos;
-    add_indexed(indexing, holders, plan.stage_nanos, window, window_nanos).await?;
-    let limits = &indexing.limits;
-    let mut candidates =
-        Vec::from_iter(plan.downsampled.is_some().then(|| kept(holders, plan, limits)));
-    for (at, holder) in holders.iter().enumerate().filter(|(_, holder)| is_alike(holder)) {
-        let (meta, spans) = (&holder.meta, holder.visible_spans(newly_hidden.get(&at)));
-        let leaves_anyway = spans == 0 && meta.total_spans > 0 || plan.holders.contains(&at);
-        let is_of_window = meta.created_unix_nano / window_nanos == window;
-        let is_finished = limits.merged_level > 0 && meta.compaction_level >= limits.merged_level;
-        if is_of_window && !leaves_anyway && !is_finished && !indexing.reads.is_corrupt(meta.id) {
-            candidates.push(Candidate {
-                holder: at,
-                spans,
-                traces: holder.prorated(meta.total_traces, spans),
-                bytes: holder.prorated(meta.data_bytes, spans),
-                is_indexed: holder.serial.is_some(),
-                is_small: !is_full_flush(meta)
-                    && is_small(spans, holder.patch_bytes(spans), limits),
-                is_quarter_hidden: spans > 0 && spans * 4 <= meta.total_spans * 3,
-            });
-        }
-    }
-    candidates.sort_by_key(|candidate| (candidate.bytes, candidate.holder));
+    let Some(group) = MergeGroup::of(indexing, inputs, plan) else { return Ok(Merged::default()) };
+    add_indexed(indexing, inputs, &group).await?;
+    let mut candidates = candidates_of(indexing, inputs, plan, &group, newly_hidden);
 
-    // A block may turn out to be unfit, and then the others may no longer be worth merging. Each
-    // round that does not return removes a candidate.
+    // Opening a block may show that it must stay, and then the others may no longer be worth merging. Each
+    // round that does not return removes a candidate, so the loop ends.
     loop {
-        let mut chosen = select(&candidates, Room::of(limits));
-        chosen.remove(&KEPT_TRACES);
-        let pieces = visible_pieces(indexing, holders, &chosen, newly_hidden).await?;
-        let unfit: BTreeSet<usize> = chosen
-            .iter()
-            .zip(&pieces)
-            .filter(|(_, own)| own.is_none())
-            .map(|(at, _)| *at)
-            .collect();
-        if unfit.is_empty() {
-            let pieces = pieces.into_iter().flatten().flatten().collect();
-            return Ok(Merged { holders: chosen, pieces });
+        let chosen = select(&candidates, Room::of(&indexing.limits));
+        let listed = visible_pieces(indexing, inputs, &chosen, newly_hidden).await?;
+        let mut pieces = Vec::new();
+        let count_before = candidates.len();
+        for (&position, own) in chosen.iter().zip(listed) {
+            match own {
+                Some(own) => pieces.extend(own),
+                None => candidates.retain(|candidate| candidate.source != Source::Block(position)),
+            }
         }
-        candidates.retain(|candidate| !unfit.contains(&candidate.holder));
+        if candidates.len() == count_before {
+            return Ok(Merged { inputs: chosen, pieces });
+        }
     }
 }
 
-/// Describes the traces that a downsampling job keeps.
-fn kept(holders: &Holders, plan: &Plan, limits: &JobLimits) -> Candidate {
-    let (spans, patch_bytes) = holders.size_of(&plan.pieces);
+/// The properties that all blocks of a merge share.
+struct MergeGroup {
+    window_nanos: u64,
+    /// The number of the arrival window.
+    window: u64,
+    stage_nanos: u64,
+    /// The segment that accounts for the downsampled blocks.
+    origin_segment: Option<BlockId>,
+}
+
+impl MergeGroup {
+    /// Returns the group of the newest block that the job indexes or replaces. Returns None if there is no
+    /// such block, or if the job does not merge.
+    fn of(indexing: &IndexJob<'_>, inputs: &InputBlocks, plan: &Plan) -> Option<Self> {
+        let window_nanos = indexing.merged_window_nanos?;
+        let replaced = plan.inputs.iter().map(|&position| &inputs[position]);
+        let all = inputs.new_blocks().iter().chain(replaced);
+        let newest = all.max_by_key(|input| input.meta.created_unix_nano)?;
+        Some(Self {
+            window_nanos,
+            window: newest.meta.created_unix_nano / window_nanos,
+            stage_nanos: plan.stage_nanos,
+            origin_segment: indexing.counter_of(newest),
+        })
+    }
+
+    fn has_arrival_of(&self, meta: &BlockMeta) -> bool {
+        meta.created_unix_nano / self.window_nanos == self.window
+    }
+
+    fn has(&self, indexing: &IndexJob<'_>, input: &InputBlock) -> bool {
+        let has_same_stage = match input.meta.downsampled {
+            None => self.stage_nanos == 0,
+            Some(downsampled) => {
+                self.stage_nanos > 0
+                    && downsampled.stage_nanos == self.stage_nanos
+                    && indexing.counter_of(input) == self.origin_segment
+            }
+        };
+        has_same_stage && self.has_arrival_of(&input.meta)
+    }
+}
+
+/// Returns all that may be merged, by ascending bytes.
+fn candidates_of(
+    indexing: &IndexJob<'_>,
+    inputs: &InputBlocks,
+    plan: &Plan,
+    group: &MergeGroup,
+    newly_hidden: &BTreeMap<usize, Ranges>,
+) -> Vec<Candidate> {
+    let limits = &indexing.limits;
+    let mut candidates = Vec::new();
+    if plan.downsampled.is_some() {
+        candidates.push(retained_traces(inputs, plan, limits));
+    }
+    for (position, input) in inputs.iter().enumerate() {
+        let meta = &input.meta;
+        let spans = input.visible_spans(newly_hidden.get(&position));
+        let is_replaced_anyway =
+            spans == 0 && meta.total_spans > 0 || plan.inputs.contains(&position);
+        let has_last_level =
+            limits.merged_level > 0 && meta.compaction_level >= limits.merged_level;
+        let is_corrupt = indexing.reads.is_corrupt(meta.id);
+        if !group.has(indexing, input) || is_replaced_anyway || has_last_level || is_corrupt {
+            continue;
+        }
+        candidates.push(Candidate {
+            source: Source::Block(position),
+            spans,
+            traces: input.prorated(meta.total_traces, spans),
+            bytes: input.prorated(meta.data_bytes, spans),
+            is_indexed: input.serial.is_some(),
+            is_small: !is_full_flush(meta) && is_small(spans, input.patch_bytes(spans), limits),
+            is_quarter_hidden: spans > 0 && spans * 4 <= meta.total_spans * 3,
+        });
+    }
+    candidates.sort_by_key(|candidate| (candidate.bytes, candidate.source));
+    candidates
+}
+
+fn retained_traces(inputs: &InputBlocks, plan: &Plan, limits: &JobLimits) -> Candidate {
+    let (spans, patch_bytes) = inputs.size_of(&plan.pieces);
     let bytes_of = |piece: &Piece| {
-        let holder = &holders[piece.holder];
-        holder.prorated(holder.meta.data_bytes, piece.spans())
+        let input = &inputs[piece.input];
+        input.prorated(input.meta.data_bytes, piece.spans())
     };
     Candidate {
-        holder: KEPT_TRACES,
+        source: Source::RetainedTraces,
         spans,
         traces: plan.pieces.len() as u64,
         bytes: plan.pieces.iter().map(bytes_of).sum(),
@@ -196,75 +254,95 @@ pub(in crate::jobs) fn is_small(spans: u64, patch_bytes: u64, limits: &JobLimits
 }
 
 /// Adds the indexed blocks of an arrival window that may be small. A large block can only become a
-/// quarter hidden if it has split traces, and then it is a holder already.
+/// quarter hidden if it has split traces, and then it is an input already.
 async fn add_indexed(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
-    stage_nanos: u64,
-    window: u64,
-    window_nanos: u64,
+    inputs: &mut InputBlocks,
+    group: &MergeGroup,
 ) -> Result<()> {
     let all = &indexing.manifest.segments;
     let mut chosen = all.clone();
     chosen.retain(|segment| {
-        let (first, last) = (segment.first_arrival_unix_nano, segment.last_arrival_unix_nano);
+        let first_window = segment.first_arrival_unix_nano / group.window_nanos;
+        let last_window = segment.last_arrival_unix_nano / group.window_nanos;
         segment.totals.blocks > 0
-            && segment.stage_nanos == stage_nanos
-            && (first / window_nanos..=last / window_nanos).contains(&window)
+            && segment.stage_nanos == group.stage_nanos
+            && (first_window..=last_window).contains(&group.window)
     });
     let keep = |block: &IndexedBlock| {
-        block.meta.created_unix_nano / window_nanos == window
+        group.has_arrival_of(&block.meta)
             && block.meta.total_spans < SMALL_SPANS_BELOW
             && !is_full_flush(&block.meta)
     };
     // Merging is optional, so an unreadable segment must not keep new blocks unindexed.
     let found = indexing.segments.visible(indexing.tenant, all, &chosen, &keep).await;
     for visible in if_readable(found)?.unwrap_or_default() {
-        holders.add(visible);
+        inputs.add(visible);
     }
     Ok(())
 }
 
-/// Returns the holders to merge. `candidates` must ascend by their bytes.
-fn select(candidates: &[Candidate], mut room: Room) -> BTreeSet<usize> {
-    let small: Vec<&Candidate> = candidates.iter().filter(|it| it.is_small).collect();
-    let (mut count, mut left, mut bytes) = (0, room, 0u64);
-    for (before, candidate) in small.iter().enumerate() {
-        let Some(next) = left.beside(candidate) else { break };
-        left = next;
-        let is_costly = candidate.is_indexed && candidate.bytes > CHEAP_BYTES_MAX;
-        let ratio = if is_costly { COSTLY_SIZE_RATIO_MAX } else { SIZE_RATIO_MAX };
-        // A block without spans has no bytes to compare with, and is always worth removing.
-        let has_only_empty_before = bytes == 0 && candidate.bytes <= CHEAP_BYTES_MAX;
-        if before > 0 && (candidate.bytes <= bytes.saturating_mul(ratio) || has_only_empty_before) {
-            (count, room) = (before + 1, left);
-        }
-        bytes += candidate.bytes;
-    }
-    let mut chosen: BTreeSet<usize> = small[..count].iter().map(|it| it.holder).collect();
-    for candidate in candidates.iter().filter(|it| it.is_quarter_hidden) {
+/// Returns the positions of the inputs to merge. `candidates` must ascend by their bytes.
+fn select(candidates: &[Candidate], room: Room) -> BTreeSet<usize> {
+    let (mut chosen, mut room) = select_small(candidates, room);
+    for candidate in candidates.iter().filter(|candidate| candidate.is_quarter_hidden) {
         if let Some(left) = room.beside(candidate)
-            && chosen.insert(candidate.holder)
+            && chosen.insert(candidate.source)
         {
             room = left;
         }
     }
-    chosen
+    let position_of = |source: Source| match source {
+        Source::Block(position) => Some(position),
+        Source::RetainedTraces => None,
+    };
+    chosen.into_iter().filter_map(position_of).collect()
 }
 
-/// Returns the visible traces of each of the `chosen` holders. Returns None for a block that must
+/// Returns the smallest candidates, up to the last one that fits and is worth rewriting for those before it.
+/// Also returns the room that they leave.
+fn select_small(candidates: &[Candidate], room: Room) -> (BTreeSet<Source>, Room) {
+    let small: Vec<&Candidate> = candidates.iter().filter(|candidate| candidate.is_small).collect();
+    let mut chosen_count = 0;
+    let mut room_beside_chosen = room;
+    let mut room_so_far = room;
+    let mut smaller_bytes = 0_u64;
+    for (rank, candidate) in small.iter().enumerate() {
+        let Some(left) = room_so_far.beside(candidate) else { break };
+        room_so_far = left;
+        if rank > 0 && is_worth_rewriting(candidate, smaller_bytes) {
+            chosen_count = rank + 1;
+            room_beside_chosen = left;
+        }
+        smaller_bytes += candidate.bytes;
+    }
+    let chosen = small[..chosen_count].iter().map(|candidate| candidate.source).collect();
+    (chosen, room_beside_chosen)
+}
+
+/// Returns true if `candidate` should be merged with smaller ones that have `smaller_bytes` in all.
+fn is_worth_rewriting(candidate: &Candidate, smaller_bytes: u64) -> bool {
+    let is_cheap = candidate.bytes <= CHEAP_BYTES_MAX;
+    let ratio =
+        if candidate.is_indexed && !is_cheap { COSTLY_SIZE_RATIO_MAX } else { SIZE_RATIO_MAX };
+    // A block without spans has no bytes to compare with, and is always worth removing.
+    candidate.bytes <= smaller_bytes.saturating_mul(ratio) || smaller_bytes == 0 && is_cheap
+}
+
+/// Returns the visible traces of each of the `chosen` inputs. Returns None for a block that must
 /// stay: it has a flag against compaction, or a trace that fits no patch.
 async fn visible_pieces(
     indexing: &IndexJob<'_>,
-    holders: &Holders,
+    inputs: &InputBlocks,
     chosen: &BTreeSet<usize>,
     newly_hidden: &BTreeMap<usize, Ranges>,
 ) -> Result<Vec<Option<Vec<Piece>>>> {
     let mut listing = Vec::new();
     for &at in chosen {
-        let (store, reads) = (indexing.runner.store.clone(), indexing.reads.clone());
-        let meta = holders[at].meta.clone();
-        let hidden = holders[at].hidden.with(newly_hidden.get(&at).unwrap_or(&Ranges::default()));
+        let store = indexing.runner.store.clone();
+        let reads = indexing.reads.clone();
+        let meta = inputs[at].meta.clone();
+        let hidden = inputs[at].hidden.with(newly_hidden.get(&at).unwrap_or(&Ranges::default()));
         let pieces = spawned(async move {
             // The flag is an object of its own, which no meta shows.
             if exists(&*store, &meta.object_path(NO_COMPACTION_NAME)).await? {
@@ -276,7 +354,7 @@ async fn visible_pieces(
     }
     let mut pieces: Vec<_> = stream::iter(listing).buffered(OPENS_AT_ONCE).try_collect().await?;
     let is_too_large = |piece: &Piece| {
-        let (spans, bytes) = holders.size_of(std::slice::from_ref(piece));
+        let (spans, bytes) = inputs.size_of(std::slice::from_ref(piece));
         spans > indexing.limits.patch_spans || bytes > indexing.limits.patch_bytes()
     };
     for own in &mut pieces {
@@ -291,8 +369,8 @@ mod tests {
 
     /// Returns how many of the small blocks with these sizes in KiB are merged.
     fn merged(sizes: &[u64], is_indexed: bool) -> usize {
-        let candidate = |(holder, &size): (usize, &u64)| Candidate {
-            holder,
+        let candidate = |(position, &size): (usize, &u64)| Candidate {
+            source: Source::Block(position),
             spans: size,
             traces: size,
             bytes: size << 10,

@@ -30,7 +30,7 @@ use skein_spans::BlockId;
 use self::deciding::Deciding;
 use super::{
     IndexJob,
-    holders::{Holders, Piece},
+    inputs::{InputBlocks, Piece},
     large::DuplicateFinder,
 };
 use crate::jobs::{
@@ -69,13 +69,13 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// Returns, by holder, the positions in `vacated` of the traces that patches take out of it.
+    /// Returns, by input, the positions in `vacated` of the traces that patches take out of it.
     pub(super) fn vacating(&self) -> HashMap<usize, Vec<usize>> {
         let positions: HashMap<u128, usize> = self.vacated.iter().map(|it| it.0).zip(0..).collect();
         let mut vacating: HashMap<usize, Vec<usize>> = HashMap::new();
         for piece in self.traces.iter().flatten() {
             if let Some(&position) = positions.get(&piece.trace) {
-                vacating.entry(piece.holder).or_default().push(position);
+                vacating.entry(piece.input).or_default().push(position);
             }
         }
         vacating
@@ -104,12 +104,12 @@ impl Confirmed {
     }
 }
 
-/// Finds the split traces, and adds the indexed blocks that may have them to `holders`. Errors:
+/// Finds the split traces, and adds the indexed blocks that may have them to `inputs`. Errors:
 /// those of the store, `Data`.
-pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Result<Search> {
+pub(super) async fn find(indexing: &IndexJob<'_>, inputs: &mut InputBlocks) -> Result<Search> {
     let mut new: Vec<SourceRef> = Vec::new();
-    for holder in holders.new_blocks() {
-        new.push(indexing.reads.clone().open_input(holder.meta.clone()).await?);
+    for input in inputs.new_blocks() {
+        new.push(indexing.reads.clone().open_input(input.meta.clone()).await?);
     }
     let sources = new.clone();
     let (mut ids, timed) = computed(move || Ok(compare_new(&sources))).await?;
@@ -133,7 +133,7 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
 
     let now = indexing.runner.clock.now_unix_nano();
     // A segment of downsampled blocks is no place for the patches of full ones.
-    let looks_anywhere = holders.new_stage_nanos() == 0;
+    let looks_anywhere = inputs.new_stage_nanos() == 0;
     let (mut due, mut wanted, mut near) = (HashSet::new(), Vec::new(), HashMap::new());
     let finder = DuplicateFinder::new(indexing);
     for trace in &indexing.manifest.split {
@@ -158,7 +158,7 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
     drop_vacated(indexing.manifest, &mut hits);
     let blocks = blocks_of(indexing, &hits, &near).await?;
     let indexed: HashSet<BlockId> = blocks.iter().map(|visible| visible.block.meta.id).collect();
-    let again = holders.new_blocks().iter().map(|holder| holder.meta.id);
+    let again = inputs.new_blocks().iter().map(|input| input.meta.id);
     let again: Vec<BlockId> = again.filter(|id| indexed.contains(id)).collect();
     if !again.is_empty() {
         return Ok(Search::IndexedBefore(again));
@@ -170,7 +170,7 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
             hits.ids.retain(|id| near.get(id).is_none_or(|seconds| seconds.meets(&block.times)));
         }
     }
-    let mut confirmed = confirm(indexing, holders, blocks, hits).await?;
+    let mut confirmed = confirm(indexing, inputs, blocks, hits).await?;
     for (id, times) in doubtful {
         confirmed.doubt(trace_hash(id), &times);
         ids.insert(id);
@@ -181,7 +181,7 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
         // Otherwise some of the compared blocks were not opened.
         if !near.contains_key(&id) && !confirmed.doubtful.contains_key(&trace_hash(id)) {
             let pieces = confirmed.pieces.get(&id).into_iter().flatten();
-            let held = Ranges::of(pieces.filter_map(|piece| holders[piece.holder].serial));
+            let held = Ranges::of(pieces.filter_map(|piece| inputs[piece.input].serial));
             found.vacated.push((id, compared.without(&held)));
         }
     }
@@ -190,16 +190,16 @@ pub(super) async fn find(indexing: &IndexJob<'_>, holders: &mut Holders) -> Resu
         add_new_pieces(&new, ids.into_iter().collect(), &mut confirmed.pieces);
         Ok(confirmed)
     });
-    let deciding = Deciding { indexing, holders, finder, due, unsearched, now_unix_nano: now };
+    let deciding = Deciding { indexing, inputs, finder, due, unsearched, now_unix_nano: now };
     deciding.all(confirmed.await?, &mut found).boxed().await?;
     Ok(Search::Found(found))
 }
 
 /// Returns the visible pieces that the indexed blocks in the lookback window have of `traces`, and adds these
-/// blocks to `holders`. Errors: those of the store, `Data`.
+/// blocks to `inputs`. Errors: those of the store, `Data`.
 pub(super) async fn indexed_pieces(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     traces: &[TimedTrace],
     found: &mut Found,
 ) -> Result<BTreeMap<u128, Vec<Piece>>> {
@@ -216,7 +216,7 @@ pub(super) async fn indexed_pieces(
     }
     drop_vacated(manifest, &mut hits);
     let blocks = blocks_of(indexing, &hits, &HashMap::new()).await?;
-    Ok(confirm(indexing, holders, blocks, hits).await?.pieces)
+    Ok(confirm(indexing, inputs, blocks, hits).await?.pieces)
 }
 
 /// Returns the traces that lie in several new blocks, and the times of all their traces.
@@ -253,11 +253,11 @@ async fn add_hits_anywhere(
     }
     hashes.sort_unstable();
     hashes.dedup();
-    let holders = lookback::holders(&indexing.segments, indexing.tenant, segments, &hashes).await?;
-    for (segment, _) in &holders.unreadable {
+    let located = lookback::holders(&indexing.segments, indexing.tenant, segments, &hashes).await?;
+    for (segment, _) in &located.unreadable {
         *unread = unread.with(&segment.times);
     }
-    let mut found: Vec<(u64, u64)> = holders.found.iter().map(|it| (it.hash, it.serial)).collect();
+    let mut found: Vec<(u64, u64)> = located.found.iter().map(|it| (it.hash, it.serial)).collect();
     found.sort_unstable();
     found.dedup();
     let in_several = found.chunk_by(|a, b| a.0 == b.0).filter(|same| same.len() > 1);
@@ -310,7 +310,7 @@ async fn blocks_of(
 /// Looks the hits up in the indexes of their blocks, and returns the visible pieces.
 async fn confirm(
     indexing: &IndexJob<'_>,
-    holders: &mut Holders,
+    inputs: &mut InputBlocks,
     blocks: Vec<VisibleBlock>,
     mut hits: BTreeMap<u64, Hits>,
 ) -> Result<Confirmed> {
@@ -321,7 +321,7 @@ async fn confirm(
             continue;
         }
         let (block, reads, own) = (visible.block.clone(), indexing.reads.clone(), Arc::new(own));
-        let (at, meta, asked) = (holders.add(visible), block.meta.clone(), own.clone());
+        let (at, meta, asked) = (inputs.add(visible), block.meta.clone(), own.clone());
         let pieces = spawned(async move {
             if reads.is_corrupt(meta.id) {
                 return Ok(Vec::new());
@@ -339,7 +339,7 @@ async fn confirm(
             continue;
         }
         for (id, piece) in pieces? {
-            if !holders[piece.holder].hidden.overlaps(&piece.rows) {
+            if !inputs[piece.input].hidden.overlaps(&piece.rows) {
                 confirmed.pieces.entry(id).or_default().push(piece);
             }
         }
@@ -348,7 +348,7 @@ async fn confirm(
 }
 
 /// Returns the pieces that `source` has of the traces in `hits`, hidden or not.
-fn pieces_in(holder: usize, source: &SourceRef, hits: &Hits) -> Vec<(u128, Piece)> {
+fn pieces_in(input: usize, source: &SourceRef, hits: &Hits) -> Vec<(u128, Piece)> {
     let traces = source.traces();
     let mut ids = BTreeSet::new();
     add_common(&hits.ids, traces.ids(), &mut ids);
@@ -356,7 +356,7 @@ fn pieces_in(holder: usize, source: &SourceRef, hits: &Hits) -> Vec<(u128, Piece
         let is_hit = |id: &&u128| hits.hashes.binary_search(&trace_hash(**id)).is_ok();
         ids.extend(traces.ids().iter().filter(is_hit));
     }
-    let piece = |id| Some((id, Piece::new(holder, source, id, traces.rows_of(id)?)));
+    let piece = |id| Some((id, Piece::new(input, source, id, traces.rows_of(id)?)));
     ids.into_iter().filter_map(piece).collect()
 }
 

@@ -20,7 +20,7 @@ use skein_summary::{
     columns::ColumnsBuilder,
     names::NamesBuilder,
     substrings::add_substring_hashes,
-    tables::{Member as TableMember, SpanTableBuilder, TableLimits, TablesBuilder},
+    tables::{CountedBlock, SpanTableBuilder, TableLimits, TablesBuilder},
     values::add_value_hashes,
 };
 
@@ -41,7 +41,7 @@ const READS_AT_ONCE: usize = 2;
 
 /// A block of the new segment.
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct SurveyedBlock {
     pub(super) serial: u64,
     pub(super) meta: Arc<BlockMeta>,
     pub(super) hidden: Ranges,
@@ -81,19 +81,20 @@ struct BlockFacts {
 /// the span table to `out`. Errors: those of the store, `Data`.
 pub(super) async fn read(
     indexing: &IndexJob<'_>,
-    members: &[Member],
+    members: &[SurveyedBlock],
     may_give_up: bool,
     out: &mut SegmentWriter,
 ) -> Result<Option<Box<Survey>>> {
     let mut survey = Box::new(Survey::new(members, indexing));
-    let whole = |it: &Member| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
+    let whole =
+        |it: &SurveyedBlock| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
     let wanted = members.iter().map(whole).collect();
     let mut frames = indexing.reads.row_groups(wanted, READS_AT_ONCE, load_all);
     let mut spans = SpanTableBuilder::new(indexing.limits.tables, indexing.limits.job_bytes() / 6);
     let batch_start = first_of_patch_batch(members, indexing.limits.tables);
     while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
         let hidden = rows_in_group(&source, group, &members[block].hidden);
-        let Member { serial, ref meta, .. } = members[block];
+        let SurveyedBlock { serial, ref meta, .. } = members[block];
         let decoded = computed(move || Ok((Arc::new(FrameAttributes::of(&frame)?), frame)));
         let (attributes, frame) = indexing.reads.checked(meta, decoded.await).await?;
         let is_admitted = indexing.limits.tables.admit_to_span_table(meta);
@@ -133,19 +134,20 @@ pub(super) async fn read(
 
 /// Returns the position of the first patch, if the patches need a span table batch of their own. A small
 /// patch is soon merged into another, and then a segment merge must rebuild its whole batch.
-fn first_of_patch_batch(members: &[Member], limits: TableLimits) -> Option<usize> {
-    let is_small =
-        |it: &Member| limits.admit_to_span_table(&it.meta) && !limits.admit(&it.meta, it.is_patch);
+fn first_of_patch_batch(members: &[SurveyedBlock], limits: TableLimits) -> Option<usize> {
+    let is_small = |it: &SurveyedBlock| {
+        limits.admit_to_span_table(&it.meta) && !limits.admit(&it.meta, it.is_patch)
+    };
     members.iter().position(|it| it.is_patch).filter(|_| members.iter().any(is_small))
 }
 
 async fn write_calls(
     indexing: &IndexJob<'_>,
-    members: &[Member],
+    members: &[SurveyedBlock],
     groups: Vec<GroupCalls>,
     out: &mut SegmentWriter,
 ) -> Result<Option<CallTable>> {
-    let candidate = |it: &Member| Candidate {
+    let candidate = |it: &SurveyedBlock| Candidate {
         serial: it.serial,
         meta: it.meta.clone(),
         hidden: it.hidden.clone(),
@@ -165,7 +167,7 @@ async fn write_calls(
 }
 
 impl Survey {
-    fn new(members: &[Member], indexing: &IndexJob<'_>) -> Self {
+    fn new(members: &[SurveyedBlock], indexing: &IndexJob<'_>) -> Self {
         let (limits, custom) = (indexing.limits, &indexing.manifest.rollup_attributes);
         let spans = members.iter().map(|member| member.meta.total_spans).sum();
         let mut tables = TablesBuilder::new(limits.tables, custom, spans, limits.job_bytes() / 8);
@@ -174,7 +176,7 @@ impl Survey {
             tables.add_member(
                 member.serial,
                 &member.meta,
-                TableMember { hidden, groups: Vec::new() },
+                CountedBlock { hidden, groups: Vec::new() },
             );
         }
         let counts_calls = has_call_table(indexing.manifest)
@@ -277,7 +279,7 @@ impl Survey {
     pub(super) async fn write(
         self: Box<Self>,
         indexing: &IndexJob<'_>,
-        members: &[Member],
+        members: &[SurveyedBlock],
         mut out: SegmentWriter,
     ) -> Result<(IndexSegment, Blocks, SegmentWriter)> {
         let Self {
@@ -315,7 +317,7 @@ impl Survey {
         if let Some(tables) = &mut segment.tables {
             tables.calls = Box::pin(write_calls(indexing, members, calls, &mut out)).await?;
         }
-        let entry = |(facts, member): (BlockFacts, &Member)| {
+        let entry = |(facts, member): (BlockFacts, &SurveyedBlock)| {
             Arc::new(IndexedBlock {
                 serial: member.serial,
                 meta: member.meta.clone(),

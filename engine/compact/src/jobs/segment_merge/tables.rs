@@ -13,7 +13,7 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{IndexedBlock, SegmentWriter, VisibleBlock},
 };
-use skein_summary::tables::{ChunkParts, Member, Reuse, TableChunk, TablesBuilder};
+use skein_summary::tables::{ChunkParts, CountedBlock, Reuse, TableChunk, TablesBuilder};
 
 use super::SegmentMerge;
 use crate::jobs::{
@@ -45,7 +45,7 @@ struct Reused {
 
 #[derive(Default)]
 struct Plan {
-    members: Vec<(u64, Arc<BlockMeta>, Member)>,
+    members: Vec<(u64, Arc<BlockMeta>, CountedBlock)>,
     spans: u64,
     /// The spans of the members that are in no table yet.
     new_spans: u64,
@@ -172,7 +172,7 @@ impl Plan {
                 }
             };
             self.spans += spans;
-            let member = Member { hidden: block.hidden.clone(), groups };
+            let member = CountedBlock { hidden: block.hidden.clone(), groups };
             self.members.push((serial, block.block.meta.clone(), member));
             if !rows.is_empty() {
                 self.recounts.push(Recount { block, rows: rows.into_iter().collect(), reuse });

@@ -12,7 +12,7 @@ use crate::jobs::{
     HOUR_NANOS,
     indexing::{
         IndexJob,
-        holders::{Holders, Piece},
+        inputs::{InputBlocks, Piece},
         large::DuplicateFinder,
     },
 };
@@ -24,7 +24,7 @@ const EXTENSION_NANOS_MAX: u64 = 3 * HOUR_NANOS;
 
 pub(super) struct Deciding<'a> {
     pub(super) indexing: &'a IndexJob<'a>,
-    pub(super) holders: &'a Holders,
+    pub(super) inputs: &'a InputBlocks,
     pub(super) finder: DuplicateFinder<'a>,
     /// The listed traces that are quiet, and were looked for in all segments.
     pub(super) due: HashSet<u128>,
@@ -39,7 +39,7 @@ impl Deciding<'_> {
     pub(super) async fn all(&self, confirmed: Confirmed, found: &mut Found) -> Result<()> {
         let Confirmed { mut pieces, doubtful } = confirmed;
         let split = pieces.values().filter(|own| own.len() > 1).flatten();
-        let arrival = self.holders.patch_arrival(split.map(|it| &self.holders[it.holder]));
+        let arrival = self.inputs.patch_arrival(split.map(|it| &self.inputs[it.input]));
         for trace in &self.indexing.manifest.split {
             let (own, doubt) =
                 (pieces.remove(&trace.id).unwrap_or_default(), doubtful.get(&trace_hash(trace.id)));
@@ -83,7 +83,7 @@ impl Deciding<'_> {
             }
             // A rebuilt catalog has lost the list, and finds such a trace only with the first full blocks.
             if found.listed.len() < LISTED_MAX / 2
-                && own.iter().all(|it| self.holders[it.holder].meta.stage_nanos() > 0)
+                && own.iter().all(|it| self.inputs[it.input].meta.stage_nanos() > 0)
                 && self.extends_retention(&own, arrival)
             {
                 found.listed.push(self.extended(trace, &own, None));
@@ -102,7 +102,7 @@ impl Deciding<'_> {
     }
 
     fn fits(&self, pieces: &[Piece]) -> bool {
-        let ((spans, bytes), limits) = (self.holders.size_of(pieces), &self.indexing.limits);
+        let ((spans, bytes), limits) = (self.inputs.size_of(pieces), &self.indexing.limits);
         spans <= limits.patch_spans && bytes <= limits.patch_bytes()
     }
 
@@ -110,7 +110,7 @@ impl Deciding<'_> {
     /// its newest source. The rest of an oversized trace may fit only when its first pieces have expired.
     fn extends_retention(&self, pieces: &[Piece], arrival: u64) -> bool {
         let cutoff = arrival.saturating_sub(EXTENSION_NANOS_MAX);
-        pieces.iter().all(|it| self.holders[it.holder].meta.created_unix_nano < cutoff)
+        pieces.iter().all(|it| self.inputs[it.input].meta.created_unix_nano < cutoff)
     }
 
     /// Adds the times and arrivals of `own` to `trace`, and the times in `doubt`.
@@ -119,7 +119,7 @@ impl Deciding<'_> {
         for piece in own {
             times.push(piece.seconds.clone());
             times.extend(piece.may_lack_starts.then_some(0..1));
-            let arrived = self.holders[piece.holder].meta.created_unix_nano;
+            let arrived = self.inputs[piece.input].meta.created_unix_nano;
             trace.arrived_unix_nano = trace.arrived_unix_nano.max(arrived);
         }
         times.extend(doubt.iter().flat_map(|it| it.ranges().to_vec()));
@@ -128,14 +128,14 @@ impl Deciding<'_> {
     }
 
     fn is_oversized(&self, pieces: &[Piece]) -> bool {
-        !self.fits(pieces) || self.holders.size_of(pieces).0 > self.indexing.limits.split_spans
+        !self.fits(pieces) || self.inputs.size_of(pieces).0 > self.indexing.limits.split_spans
     }
 
     /// Returns true if a patch would copy a large piece that is in a patch already.
     fn is_growing(&self, pieces: &[Piece]) -> bool {
         pieces.iter().any(|it| {
-            it.spans() >= self.indexing.limits.settled_spans
-                && self.holders[it.holder].meta.compaction_level > 0
+            it.spans() >= self.indexing.limits.large_piece_spans
+                && self.inputs[it.input].meta.compaction_level > 0
         })
     }
 
@@ -151,21 +151,21 @@ impl Deciding<'_> {
         trace = self.extended(trace, &pieces, doubt);
         trace.is_deduplicated &= pieces.is_empty() && doubt.is_none();
         let is_oversized = trace.distinct_spans.is_some() || self.is_oversized(&pieces);
-        let is_indexed = |it: &Piece| self.holders[it.holder].serial.is_some();
+        let is_indexed = |it: &Piece| self.inputs[it.input].serial.is_some();
         let is_checked = trace.distinct_spans.is_some() && pieces.iter().all(is_indexed);
         // A span differs from its masked copy until it is masked too.
         let IndexJob { deletions, manifest, .. } = self.indexing;
-        let segment = |it: &Piece| manifest.segment_of(self.holders[it.holder].serial?);
+        let segment = |it: &Piece| manifest.segment_of(self.inputs[it.input].serial?);
         let is_masked = |it| segment(it).is_some_and(|it| deletions.have_purged(it));
         let awaits_mask = !is_checked && deletions.masks(trace.id) && !pieces.iter().all(is_masked);
-        if doubt.is_some() || self.holders.new_stage_nanos() > 0 || is_oversized && awaits_mask {
+        if doubt.is_some() || self.inputs.new_stage_nanos() > 0 || is_oversized && awaits_mask {
             // Duplicates cannot be removed now, so queries must look for them in all blocks.
             trace.distinct_spans = trace.distinct_spans.filter(|_| pieces.is_empty());
             // The next attempt must precede downsampling, even if a wrong clock has dated a piece.
             trace.arrived_unix_nano = trace.arrived_unix_nano.min(self.now_unix_nano);
         } else if is_oversized {
             let (before, known_bytes) = (trace.distinct_spans, trace.large_bytes.unwrap_or(0));
-            self.finder.mark(self.holders, &mut pieces, before.is_some()).await?;
+            self.finder.mark_duplicates(self.inputs, &mut pieces, before.is_some()).await?;
             let (mut spans, mut large_bytes) = before.map_or((0, 0), |it| (it, known_bytes));
             for piece in pieces.iter().filter(|it| before.is_none() || !is_indexed(it)) {
                 spans += piece.distinct_spans();
@@ -179,7 +179,7 @@ impl Deciding<'_> {
             pieces.retain(|it| !it.duplicates.is_empty());
             found.traces.extend(pieces.into_iter().map(|it| vec![it]));
         } else if pieces.len() > 1 {
-            self.finder.drop_settled(self.holders, &mut pieces).await?;
+            self.finder.leave_large_pieces(self.inputs, &mut pieces).await?;
             trace.is_deduplicated = !found.unread.meets(&trace.times);
             found.traces.extend((pieces.len() > 1).then_some(pieces));
         }

@@ -14,7 +14,7 @@ use crate::memory;
 
 /// A block that may have spans to be copied.
 #[derive(Debug)]
-pub(super) struct Holder {
+pub(super) struct InputBlock {
     pub(super) meta: Arc<BlockMeta>,
     /// None for a new block.
     pub(super) serial: Option<u64>,
@@ -31,7 +31,7 @@ pub(super) struct Holder {
     pub(super) findings: Option<Vec<(usize, Piece)>>,
 }
 
-impl Holder {
+impl InputBlock {
     /// Returns true if its rows may have weights in a patch.
     pub(super) fn has_weights(&self) -> bool {
         self.is_downsampled_now || self.meta.downsampled.is_some()
@@ -62,17 +62,17 @@ impl Holder {
     }
 }
 
-/// The holders of an indexing job. The new blocks come first. A holder keeps its position.
+/// The inputs of an indexing job. The new blocks come first. An input keeps its position.
 #[derive(Debug)]
-pub(super) struct Holders {
-    all: Vec<Holder>,
+pub(super) struct InputBlocks {
+    all: Vec<InputBlock>,
     new_count: usize,
     by_serial: HashMap<u64, usize>,
 }
 
-impl Holders {
+impl InputBlocks {
     pub(super) fn of_new(new: &[Arc<BlockMeta>]) -> Self {
-        let holder = |meta: &Arc<BlockMeta>| Holder {
+        let input = |meta: &Arc<BlockMeta>| InputBlock {
             meta: meta.clone(),
             serial: None,
             hidden: Ranges::default(),
@@ -81,30 +81,33 @@ impl Holders {
             is_downsampled_now: false,
             findings: None,
         };
-        let all = new.iter().map(holder).collect();
+        let all = new.iter().map(input).collect();
         Self { all, new_count: new.len(), by_serial: HashMap::new() }
     }
 
     /// Returns the new blocks.
-    pub(super) fn new_blocks(&self) -> &[Holder] {
+    pub(super) fn new_blocks(&self) -> &[InputBlock] {
         &self.all[..self.new_count]
     }
 
     /// Returns the arrival of a patch with rows of `sources`: that of the newest of these and the new blocks.
-    pub(super) fn patch_arrival<'a>(&'a self, sources: impl Iterator<Item = &'a Holder>) -> u64 {
+    pub(super) fn patch_arrival<'a>(
+        &'a self,
+        sources: impl Iterator<Item = &'a InputBlock>,
+    ) -> u64 {
         sources.chain(self.new_blocks()).map(|it| it.meta.created_unix_nano).max().unwrap_or(0)
     }
 
     /// Returns the stage of the new blocks.
     pub(super) fn new_stage_nanos(&self) -> u64 {
-        self.new_blocks().first().map_or(0, |holder| holder.meta.stage_nanos())
+        self.new_blocks().first().map_or(0, |input| input.meta.stage_nanos())
     }
 
-    /// Adds an indexed block unless it is a holder already, and returns its position.
+    /// Adds an indexed block unless it is an input already, and returns its position.
     pub(super) fn add(&mut self, visible: VisibleBlock) -> usize {
         let VisibleBlock { block, hidden } = visible;
         *self.by_serial.entry(block.serial).or_insert_with(|| {
-            self.all.push(Holder {
+            self.all.push(InputBlock {
                 meta: block.meta.clone(),
                 serial: Some(block.serial),
                 hidden,
@@ -120,7 +123,7 @@ impl Holders {
     /// Returns the spans of `pieces`, and the memory that they add to a patch.
     pub(super) fn size_of(&self, pieces: &[Piece]) -> (u64, u64) {
         pieces.iter().fold((0, 0), |(spans, bytes), piece| {
-            let own_bytes = self.all[piece.holder]
+            let own_bytes = self.all[piece.input]
                 .patch_bytes(piece.spans())
                 .max(memory::of_large_values(piece.large_bytes));
             (spans + piece.spans(), own_bytes.saturating_add(bytes))
@@ -128,16 +131,16 @@ impl Holders {
     }
 }
 
-impl Deref for Holders {
-    type Target = [Holder];
+impl Deref for InputBlocks {
+    type Target = [InputBlock];
 
-    fn deref(&self) -> &[Holder] {
+    fn deref(&self) -> &[InputBlock] {
         &self.all
     }
 }
 
-impl DerefMut for Holders {
-    fn deref_mut(&mut self) -> &mut [Holder] {
+impl DerefMut for InputBlocks {
+    fn deref_mut(&mut self) -> &mut [InputBlock] {
         &mut self.all
     }
 }
@@ -145,8 +148,8 @@ impl DerefMut for Holders {
 /// The spans of one trace in one block.
 #[derive(Debug, Clone)]
 pub(super) struct Piece {
-    /// The position of the holder.
-    pub(super) holder: usize,
+    /// The position of the input.
+    pub(super) input: usize,
     pub(super) trace: u128,
     pub(super) rows: Range<u64>,
     /// The size of its large values.
@@ -163,7 +166,7 @@ pub(super) struct Piece {
 
 impl Piece {
     /// Describes the trace that has the rows `rows` of `source`, from the index alone.
-    pub(super) fn new(holder: usize, source: &SourceRef, trace: u128, rows: Range<usize>) -> Self {
+    pub(super) fn new(input: usize, source: &SourceRef, trace: u128, rows: Range<usize>) -> Self {
         let groups = source.row_groups();
         let before = groups.partition_point(|group| group.first_row as usize <= rows.start);
         let group = groups[..before].last();
@@ -171,7 +174,7 @@ impl Piece {
         let starts = source.traces().traces_in(rows.clone()).and_then(|traces| traces.starts);
         let start = starts.and_then(<[i64]>::first).map_or(first, |&start| start as u64);
         Self {
-            holder,
+            input,
             trace,
             rows: rows.start as u64..rows.end as u64,
             large_bytes: source.large_values().bytes_at(rows.start),
@@ -183,8 +186,8 @@ impl Piece {
     }
 
     /// Describes all traces of `source` that are not `hidden`.
-    pub(super) fn visible(holder: usize, source: &SourceRef, hidden: &Ranges) -> Vec<Self> {
-        let all = source.traces().all().map(|(id, rows)| Self::new(holder, source, id, rows));
+    pub(super) fn visible(input: usize, source: &SourceRef, hidden: &Ranges) -> Vec<Self> {
+        let all = source.traces().all().map(|(id, rows)| Self::new(input, source, id, rows));
         all.filter(|piece| !hidden.overlaps(&piece.rows)).collect()
     }
 
