@@ -39,7 +39,7 @@ impl Index {
         self.segments().iter().filter(is_origin).cloned().collect()
     }
 
-    /// Makes queries read the blocks of a segment instead of its rollup.
+    /// Makes queries read the blocks of a segment with their weights, instead of adding discarded spans.
     pub(super) fn stop_counting(&mut self, segment: BlockId) {
         self.change_segments(|it| it.id == segment && !it.is_cut, IndexSegment::cut);
     }
@@ -51,15 +51,15 @@ impl Index {
         for serial in leaving {
             let Some(block) = self.blocks.remove(&serial) else { continue };
             self.change_segments(|it| it.serials.contains(serial), |it| it.cut_out(&block));
-            // Its rows would count twice: by their weights, and in this rollup.
+            // Its rows would count twice: by their weights, and as discarded spans of this origin.
             if let Some(origin) = block.ancestor() {
                 self.change_segments(|it| it.serials.contains(origin), IndexSegment::cut);
             }
         }
     }
 
-    /// Has the blocks of those segments indexed again that were cut since `before`, so that they get a
-    /// rollup again. Blocks with weights cannot get one.
+    /// Has the blocks of those segments indexed again that were cut since `before`, so that their counts
+    /// stay exact after downsampling. That is too late for blocks with weights.
     pub(super) fn reindex_cut(&mut self, before: &[Arc<IndexSegment>]) {
         let was_whole =
             |segment: &IndexSegment| before.iter().any(|it| it.id == segment.id && !it.is_cut);

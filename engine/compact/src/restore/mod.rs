@@ -7,8 +7,8 @@
 //! | kind of plan | when | commit |
 //! |---|---|---|
 //! | append | the missing spans only have to be added | like an ingester, while compaction goes on |
-//! | merge | a rollup still counts them, or they replace masked or downsampled copies | with the [lock](skein_catalog::restore_lock) |
-//! | rollback | the source's manifest has exact rollups that would be lost otherwise, or a deletion is cancelled | the same. That manifest replaces the store's, and newer blocks are indexed again |
+//! | merge | tables of discarded spans count them, or they replace masked or downsampled copies | with the [lock](skein_catalog::restore_lock) |
+//! | rollback | the source's manifest has exact counts that would be lost otherwise, or a deletion is cancelled | the same. That manifest replaces the store's, and newer blocks are indexed again |
 //!
 //! A plan assumes that the blocks of the source are sound. They are verified while they are copied, and
 //! a corrupt one leads to a new plan.
@@ -119,7 +119,7 @@ pub struct Report {
     pub replaced_blocks: Vec<BlockId>,
     /// The blocks with erased traces that were copied into the store by hand, and are removed again.
     pub stale_blocks: u64,
-    /// The index segments whose exact rollups of downsampled spans come back.
+    /// The index segments whose exact counts of downsampled spans come back.
     pub exact_segments: u64,
     /// The index segments whose counts of downsampled spans are dropped or not restored. Metrics of their
     /// times may be estimates, since nothing proves that all these spans are back.

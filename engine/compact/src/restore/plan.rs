@@ -98,7 +98,7 @@ pub(super) async fn plan(context: &Context, state: &mut State) -> Result<Plan> {
     Ok(Plan { survey, changes, report })
 }
 
-/// Returns the newest blocks that both plans copy whole, and that no rollup of downsampled spans
+/// Returns the newest blocks that both plans copy whole, and that no table of discarded spans
 /// concerns. A running scheduler indexes them in vain, so the older ones wait for the rollback.
 fn early(context: &Context, append: &Changes, rollback: &Changes) -> Vec<Addition> {
     let is_whole = |it: &&Addition| it.keeps_id && it.rows.is_none();

@@ -253,7 +253,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the rows of a block of the store that other blocks may rely on. A rollback takes a newer
     /// block out of the index, so its hidden rows count again, and their patch is not needed. A patch
-    /// with weights that stayed for these rows would cost the rollup of its downsampled spans.
+    /// with weights that stayed for these rows would cost the exact counts of its downsampled spans.
     fn visible_afterwards(&self, block: &Block) -> Block {
         let meta = &block.meta;
         // `drop_if_redundant` may replace any other block, and compares only its visible rows.
@@ -360,7 +360,7 @@ impl<'a> Planner<'a> {
                 outdated.push((candidate, undone));
             }
         }
-        // Once a rollup is given up, all blocks that it has counted are needed.
+        // Once an origin is cut, all blocks that it has accounted for are needed.
         let mut given_up = 0;
         while given_up < self.changes.origins.len() && !outdated.is_empty() {
             given_up = self.changes.origins.len();
@@ -496,7 +496,7 @@ impl<'a> Planner<'a> {
         Ok(Outcome::Done)
     }
 
-    /// Gives up the rollups that may count spans of a block that will be indexed anew.
+    /// Gives up the exact counts that may include spans of a block that will be indexed anew.
     fn stop_counting(&mut self, meta: &BlockMeta) {
         for origin in self.changes.index.origins_of(meta) {
             self.changes.index.stop_counting(origin.id);

@@ -230,7 +230,7 @@ impl Survey {
         let mut candidates: Vec<Candidate> = live.chain(obsolete).filter(is_wanted).collect();
         // A copy has a higher level than its original. It is larger, and has the masks of its time.
         let prefers_originals = self.erasures.unmasks() && backup.is_none();
-        // A patch with weights would cost the rollup of its old spans. Its inputs have the same spans.
+        // A patch with weights would cost the exact counts of its old spans. Its inputs have the same spans.
         let avoids_weights = context.cancelled.is_some() && !prefers_originals;
         candidates.sort_by_key(|it| {
             let (meta, level) = (&it.block.meta, i64::from(it.block.meta.compaction_level));

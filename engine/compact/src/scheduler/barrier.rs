@@ -1,7 +1,7 @@
 //! Holds downsampling back until the rules can see whole traces.
 //!
 //! A job evaluates the rules on indexed blocks. A part of the same trace in an unindexed block or in
-//! an ingester may have the error that keeps it. If that part is a copy, a rollup would also count
+//! an ingester may have the error that keeps it. If that part is a copy, the tables of discarded spans would also count
 //! it a second time, since nothing can match it with spans that were dropped. So each job waits
 //! until the blocks that existed before it are indexed. Blocks that arrive later do not hold it up.
 //! It also waits for overdue patches, because it would retain a split trace whatever the rules say.
@@ -135,7 +135,7 @@ impl Barrier {
         self.is_stuck |= awaited.iter().any(|&id| attempts.backoff.has(id));
         self.awaited = Some(awaited);
         if is_ready {
-            // Without rules, the rollup expires with the blocks.
+            // Without rules, the counts expire with the blocks.
             let next = (!pass.settings.keep.is_empty()).then_some(segment.id);
             let blocks = pass.segments().bytes(pass.id, &segment, segment.blocks).await;
             if if_readable(blocks)?.is_none() {

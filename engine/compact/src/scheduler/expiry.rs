@@ -44,7 +44,7 @@ struct Expired {
 
 impl Expired {
     /// Returns `manifest` without the expired blocks, and without all else that arrived up to the cutoff.
-    /// A segment without blocks may still have the rollup of downsampled ones, even if the rules are gone.
+    /// A segment without blocks may still be the origin of downsampled ones, even if the rules are gone.
     fn taken_from(&self, mut manifest: Manifest, kept: &KeptTraces, has_rules: bool) -> Applied {
         manifest.cut_out(&self.indexed);
         for block in &self.indexed {

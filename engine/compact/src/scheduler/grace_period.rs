@@ -214,7 +214,7 @@ impl GracePeriod {
         let has_blocks = view.manifest.is_some()
             || has_manifest
             || view.blocklist.known().any(|block| pass.settings.may_change(block));
-        // A grace period may keep nothing but the rollups of expired segments.
+        // A grace period may keep nothing but the counts of expired segments.
         if !has_blocks && !before.as_ref().is_some_and(Record::keeps_files) {
             return;
         }

@@ -19,7 +19,7 @@
 //! | `manifests` | reads and changes a manifest, and publishes patches |
 //! | `catalog` | reconciles the manifest with the tenant's folder, and waits for a restore |
 //! | `repair` | repairs the manifest after a reconciliation |
-//! | `replicas` | keeps second copies of the rollups that cannot be rebuilt |
+//! | `replicas` | keeps second copies of the counts that cannot be rebuilt |
 //! | `metas` | rewrites lost metas and bloom filters |
 //! | `losses` | accounts for the spans that leave without a reason |
 //! | `audit` | compares the store with a local record of what it held |

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | the manifest is lost or corrupt | its replica takes its place. Without one, all blocks are indexed again |
 //! | a segment is lost or corrupt | its replica takes its place under a new id. Without one, only its blocks are indexed again |
-//! | the hidden rows or corrections of that segment are lost too | the segments that they concerned are indexed again as well |
+//! | the hidden rows of that segment are lost too | the segments that they concerned are indexed again as well |
 //! | a block is gone | it is dropped |
-//! | a rollup counts an unindexed block | the rollup is dropped, and the blocks of its segment are indexed again |
+//! | exact counts include an unindexed block | their origin is dropped, and its blocks are indexed again |
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -227,8 +227,8 @@ async fn drop_gone(
     let whole: Vec<Arc<IndexSegment>> =
         manifest.segments.iter().filter(|it| !it.is_cut).cloned().collect();
     manifest.cut_out(&dropped);
-    // A block with weights that is indexed again would count twice: by its weights, and in this
-    // rollup. If a downsampled block is lost, the rollup is all that is left of it, and stays.
+    // A block with weights that is indexed again would count twice: by its weights, and as
+    // discarded spans. If a downsampled block is lost, the counts of these stay.
     let may_return =
         |it: &&Arc<IndexedBlock>| !gone.contains(it.serial) || it.meta.stage_nanos() == 0;
     let counted = Ranges::of(dropped.iter().filter(may_return).filter_map(|it| it.ancestor()));
@@ -241,7 +241,7 @@ async fn drop_gone(
     };
     let (weighted, plain): (Vec<_>, Vec<_>) =
         manifest.segments.iter().filter(needs_exact_counts).cloned().partition(|it| it.has_weights);
-    // Blocks with weights cannot get a new rollup, so they stay. The full blocks beside them leave.
+    // Blocks with weights cannot be counted again, so they stay. The full blocks beside them leave.
     let serials = weighted.iter().fold(Ranges::default(), |all, it| all.with(&it.serials));
     let mut full = indexed_blocks(pass, manifest, &serials).await?;
     full.retain(|block| block.meta.downsampled.is_none());
@@ -286,7 +286,7 @@ async fn index_again(
         match write_remnant(&pass.parts.store, pass.id, manifest, &segment, has_gaps).await {
             Ok(remnant) => manifest.segments.extend(remnant.map(Arc::new)),
             Err(error) if error.is_damage() => {
-                // Their rollups count rows that this segment has moved, and nothing tells which.
+                // This segment has moved some of their rows, and nothing tells which.
                 let corrected =
                     manifest.segments.iter().filter(|it| segment.hides.meets(&it.serials));
                 ids.extend(corrected.map(|other| other.id));

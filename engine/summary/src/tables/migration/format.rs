@@ -1,4 +1,4 @@
-//! Reads the sections `rollup` and `corrections`. See "Rollups of earlier versions" in `engine/FORMAT.md`.
+//! Reads the sections `rollup` and `corrections`. See "rollup and corrections" in `engine/FORMAT.md`.
 
 use std::{ops::Range, sync::Arc};
 
