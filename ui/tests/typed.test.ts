@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { aroundAlert, filledRange, merged, slidingRanges } from "../app/metrics/alert.ts";
+import { aroundAlert, filledRange, merged, slidingRanges, withinRange } from "../app/metrics/alert.ts";
 import { coloursOf, keysOf } from "../app/metrics/colours.ts";
 import type { Answer } from "../app/metrics/data.ts";
 import { asQuery, traceqlOf } from "../app/search/text.ts";
@@ -123,4 +123,15 @@ test("an alert's chart leaves out the time without values, but never the alert",
   });
   assert.deepEqual(filledRange(range, answer([Number.NaN, 0, 1]), 60, 5), { from: 45, to: 65 });
   assert.deepEqual(filledRange(range, answer([1, 1, Number.NaN]), 98, 5), { from: 5, to: 100 });
+});
+
+test("a chart has no step that begins before its range, unless no other has a value", () => {
+  const shown = (values: number[], from: number) => {
+    const series = [{ labels: [], terms: [], name: "", values: Float64Array.from(values), exemplars: [] }];
+    const answer = { times: [60_000, 120_000, 180_000], series, partial: "", buckets: null };
+    return [...withinRange(answer, from, "1m").series[0].values];
+  };
+  assert.deepEqual(shown([9, 2, 1], 60_000), [2, 1]);
+  assert.deepEqual(shown([9, 2, 1], 70_000), [1]);
+  assert.deepEqual(shown([9, 2, 0], 70_000), [9, 2, 0]);
 });

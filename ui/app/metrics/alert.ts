@@ -3,7 +3,7 @@
 
 import { type Outline, rewrite } from "../ask/rewrite.ts";
 import { ARRIVAL_MS, type Range } from "../time.ts";
-import { type Answer, query as ask, type Series } from "./data.ts";
+import { type Answer, query as ask, type Series, withoutGaps } from "./data.ts";
 
 const SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600 };
 
@@ -12,10 +12,30 @@ const WINDOWS_AROUND = 3;
 /** The points per window there. The first number that gives whole seconds counts. */
 const POINTS_PER_WINDOW = [5, 4, 3, 2, 1];
 
+function stepMsOf(step: string): number | undefined {
+  const [, count, unit] = /^([1-9]\d*)([smh])$/.exec(step) ?? [];
+  return unit ? Number(count) * SECONDS[unit] * 1000 : undefined;
+}
+
+/** The server reads the first steps whole, so they have spans from before the range. They stay only if there is no other. */
+export function withinRange(answer: Answer, from: number, step: string): Answer {
+  const first = answer.times.findIndex((time) => time - (stepMsOf(step) ?? 1) >= from);
+  if (first <= 0) return answer;
+  const series = answer.series.map((one) => ({
+    ...one,
+    values: one.values.subarray(first),
+    low: one.low?.subarray(first),
+    high: one.high?.subarray(first),
+    exemplars: one.exemplars.filter(({ ms }) => ms >= from),
+  }));
+  const hasValue = ({ values }: Series) => withoutGaps(values).some((value) => value !== 0);
+  if (!series.some(hasValue)) return answer;
+  return { ...answer, times: answer.times.slice(first), series };
+}
+
 /** Returns the window of a rule in milliseconds, if the query and the step are those of an alert's link. */
 export function windowOf(query: string, step: string): number | undefined {
-  const [, count, unit] = /^([1-9]\d*)([smh])$/.exec(step) ?? [];
-  return unit && query.includes("align_to_end=true") ? Number(count) * SECONDS[unit] * 1000 : undefined;
+  return query.includes("align_to_end=true") ? stepMsOf(step) : undefined;
 }
 
 /** An alert's link ends at its evaluation. Returns the parameters that mark this time, and add the time after it. */
@@ -111,7 +131,8 @@ export async function chartOf(
       (hasAny ? "Shows the series that cross the threshold." : "No series crosses the threshold."),
     (others.length < ranges.length || others.some(({ partial }) => partial)) && "Some other values failed to load.",
   ];
-  const answer = others.length === 0 ? passing : merged(hasAny ? [passing, ...others] : others);
+  const whole = others.length === 0 ? passing : merged(hasAny ? [passing, ...others] : others);
+  const answer = window ? whole : withinRange(whole, range.from, step);
   const shown = window ? filledRange(range, answer, alert, window) : undefined;
   return { ...answer, search, outline, shown, thresholds, note: notes.filter(Boolean).join(" ") };
 }

@@ -2,7 +2,7 @@
 
 import { useLayoutEffect, useState } from "preact/hooks";
 import { rewrite, searchWith } from "../ask/rewrite.ts";
-import { text, within } from "../ask/sql.ts";
+import { text, time, within } from "../ask/sql.ts";
 import { LoadStatus, marked as markedLoad, useLoad } from "../parts/load.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
@@ -120,7 +120,7 @@ export function MetricsPlot(props: Props) {
         />
       )}
       <Take
-        statement={() => statement(query, range, every)}
+        statement={() => statement(query, range, every, times[0])}
         rule={() => metricsRule(query, Math.max(0, ...series.map(({ values }) => largest(values))))}
         name="series"
       />
@@ -132,8 +132,8 @@ function largest(values: Float64Array): number {
   return withoutGaps(values).reduce((most, value) => Math.max(most, value), Number.NEGATIVE_INFINITY);
 }
 
-function statement(query: string, range: Range, every: string): string {
-  return `SELECT * FROM traceql_metrics(${text(query)}, ${within(range)}, ${text(every)}) ORDER BY time`;
+function statement(query: string, range: Range, every: string, first = range.from): string {
+  return `SELECT * FROM traceql_metrics(${text(query)}, ${within(range)}, ${text(every)})\nWHERE time >= ${time(first)} ORDER BY time`;
 }
 
 /** Exemplars that do not lie on each other. Those of the largest series come first. */
