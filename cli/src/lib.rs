@@ -21,6 +21,7 @@ mod advice;
 pub mod changes;
 pub mod child;
 pub mod cluster;
+pub mod conversation;
 pub mod deletions;
 pub mod demo;
 pub mod export;
@@ -72,6 +73,9 @@ pub enum Command {
     Sql(sql::Arguments),
     /// Show a trace and its latency breakdown.
     Trace(trace::Arguments),
+    /// Read a conversation with a language model, or list the most expensive ones. Default time
+    /// range of the list: the last hour.
+    Conversation(conversation::Arguments),
     /// Validate rule files, or test when their alerts would have fired.
     Rules(rules::Arguments),
     /// Show received and stored bytes by service, team, span name or attribute. Default time range: all
@@ -112,6 +116,7 @@ impl Command {
             Self::Query(arguments) => block_on(query::run(arguments)),
             Self::Sql(arguments) => block_on(sql::run(arguments)),
             Self::Trace(arguments) => block_on(trace::run(arguments)),
+            Self::Conversation(arguments) => block_on(conversation::run(arguments)),
             Self::Usage(arguments) => block_on(usage::run(arguments)),
             Self::Intake(arguments) => block_on(intake::run(arguments)),
             Self::Retention(arguments) => block_on(retention::run(arguments)),

@@ -39,7 +39,7 @@ pub struct Arguments {
     /// Also show attributes, events and links, and do not collapse spans.
     #[arg(short, long)]
     verbose: bool,
-    /// Show every span on its own line.
+    /// Show every span on its own line. With --verbose, also show the messages of model calls.
     #[arg(long)]
     all: bool,
     /// Print the server's JSON response, which `skein load` accepts.

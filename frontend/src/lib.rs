@@ -29,6 +29,7 @@
 //! | `progress`, `packets` | partial answers for gRPC clients; messages of limited size |
 //! | `merge` | joins the answers of several tenants |
 //! | `keeping`, `deletions` | store which traces are kept longer, and which are deleted or masked |
+//! | [`conversations`] | conversations with language models, from SQL |
 //! | `diff` | compares two traces |
 //! | `pruning` | replaces the repeated spans of a trace by summaries |
 //! | [`advice`] | why a query has no result |
@@ -42,6 +43,7 @@
 
 pub mod advice;
 mod answer_memory;
+pub mod conversations;
 mod deletions;
 mod diff;
 pub mod grpc;

@@ -29,6 +29,8 @@ struct LlmSpan<'a> {
     duration_ms: f64,
     #[serde(skip_serializing_if = "Map::is_empty")]
     attributes: Map<String, Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dropped_attributes_count: Option<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     events: Vec<Json>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -116,6 +118,7 @@ fn fields_of(span: &Span) -> LlmSpan<'_> {
         end_time_unix_nano: span.end_time_unix_nano.to_string(),
         duration_ms: skein_spans::times::duration_of(span).unwrap_or(0) as f64 / 1e6,
         attributes: flat(&span.attributes),
+        dropped_attributes_count: Some(span.dropped_attributes_count).filter(|count| *count > 0),
         events: span
             .events
             .iter()

@@ -88,6 +88,8 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/api/metrics/query", "/api/metrics/query?q={}|rate()", Permission("read")),
     ("/api/metrics/query_range", "/api/metrics/query_range?q={}|rate()", Permission("read")),
     ("/api/changes", "/api/changes", Permission("read")),
+    ("/api/conversations", "/api/conversations", Permission("read")),
+    ("/api/conversation", "/api/conversation?id=a", Permission("read")),
     ("/api/differences", "/api/differences?q={}", Permission("read")),
     ("/api/sql", "/api/sql?q=SELECT%201", Permission("read")),
     ("/api/queries/{name}", "/api/queries/a", Permission("read")),
@@ -530,7 +532,7 @@ fn every_flight_action_and_mcp_tool_has_a_declared_permission() {
         wait(server.client().request("POST", "/api/mcp", &[], &headers, list.into())).json();
     let tools = tools["result"]["tools"].as_array().unwrap();
     let names: Vec<&str> = tools.iter().map(|tool| tool["name"].as_str().unwrap()).collect();
-    let read_only = "get-changes rank-differences explain-trace sql-query traceql-search \
+    let read_only = "get-changes rank-differences explain-trace read-conversation sql-query traceql-search \
         traceql-metrics-instant traceql-metrics-range get-trace traces-diff get-attribute-names \
         get-attribute-values docs-traceql docs-config";
     assert_eq!(names.join(" "), read_only, "each tool must be declared to only read");

@@ -121,10 +121,15 @@ fn failed(told: &Value, at: usize, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "`{part}` is not in `{text}`"));
 }
 
-const TOOLS: [(&str, &[&str], &[&str]); 13] = [
+const TOOLS: [(&str, &[&str], &[&str]); 14] = [
     ("get-changes", &[], &["end", "service", "start"]),
     ("rank-differences", &["query"], &["against", "end", "start"]),
     ("explain-trace", &["trace_id"], &[]),
+    (
+        "read-conversation",
+        &[],
+        &["end", "id", "start", "message_characters", "offset", "max_characters"],
+    ),
     ("sql-query", &["query"], &[]),
     ("traceql-search", &["query"], &["end", "start", "limit", "offset", "max_characters"]),
     ("traceql-metrics-instant", &["query"], &["end", "start", "limit", "offset", "max_characters"]),

@@ -2,6 +2,7 @@
 
 mod advice;
 mod analysis;
+mod conversations;
 mod deletions;
 mod diff;
 mod echo;
@@ -95,6 +96,14 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
         .route(
             &api("/api/differences"),
             any(analysis::differences).layer(takes(analysis::DIFFERENCES_PARAMETERS)),
+        )
+        .route(
+            &api("/api/conversations"),
+            get(conversations::list).layer(takes(conversations::LIST_PARAMETERS)),
+        )
+        .route(
+            &api("/api/conversation"),
+            get(conversations::one).layer(takes(conversations::PARAMETERS)),
         )
         .route(&api("/api/advice"), any(advice::advice).layer(takes(advice::PARAMETERS)))
         .route(&api("/api/traceql"), any(traceql::check).layer(takes(traceql::PARAMETERS)))

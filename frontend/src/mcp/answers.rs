@@ -19,7 +19,7 @@ use crate::{
     advice::{Advice, AdviceAnswer},
     http::LLM_ASKED,
     text::{
-        changes, differences,
+        changes, conversations, differences,
         table::Screen,
         trace::{Detail, Style, Trace},
     },
@@ -57,6 +57,11 @@ pub(super) async fn answer(api: &Api<'_>, call: Call) -> Result<Vec<String>, Str
         Call::Changes { window, service } => of_changes(api, &window, service).await?,
         Call::Differences { question, against } => of_differences(api, &question, against).await?,
         Call::Trace(id) => of_trace(api, id).await?,
+        Call::Conversations(request) => {
+            let open = "Pass one as the id to read it.";
+            conversations::list(&api.json(*request).await?, Screen::PLAIN, open)
+        }
+        Call::Conversation(request, page) => return of_conversation(api, *request, page).await,
         Call::Sql(statement) => rows::table(api, statement).await?,
     };
     let mut text = within_limit(text);
@@ -259,6 +264,20 @@ async fn of_differences(
     };
     let text = fitting(DIFFERENCES_MAX, |size| size - 1, render);
     if answer.selected > 0 { Ok(text) } else { with_advice(api, text, question).await }
+}
+
+/// Returns a page of a conversation, and then its warnings.
+async fn of_conversation(
+    api: &Api<'_>,
+    request: Request<Body>,
+    page: Page,
+) -> Result<Vec<String>, String> {
+    let conversation = api.json(request).await?;
+    let whole = "message_characters 0 shows them whole";
+    let text = conversations::transcript(&conversation, Screen::PLAIN, whole);
+    api.memory.grow(text.len() * TEXT_MEMORY_FACTOR).map_err(|error| error.to_string())?;
+    let warnings = api.warnings.lock().clone();
+    Ok([pages::of_document(&text, page)].into_iter().chain(warnings).collect())
 }
 
 async fn of_trace(api: &Api<'_>, id: TraceId) -> Result<String, String> {

@@ -3,7 +3,7 @@
 use axum::{body::Body, http::Request};
 use rmcp::model::{JsonObject, Tool, ToolAnnotations};
 use serde_json::{Value as Json, json};
-use skein_base::error::ErrorKind;
+use skein_base::{clock::format_rfc3339, error::ErrorKind};
 use skein_spans::TraceId;
 use skein_traceql::QueryBody;
 
@@ -29,6 +29,8 @@ const SAMPLES_MAX: u64 = 30;
 const EXEMPLARS: &str = "4";
 /// The number of traces that a search with only `offset` returns.
 const TRACES_DEFAULT: usize = 20;
+/// The characters of each message in a conversation, unless the call gives a number.
+const MESSAGE_CHARS_DEFAULT: usize = 500;
 
 const SEARCH: &str = "traceql-search";
 const INSTANT: &str = "traceql-metrics-instant";
@@ -48,6 +50,7 @@ enum Action {
     Changes,
     Differences,
     TraceText,
+    Conversation,
     Sql,
 }
 
@@ -84,6 +87,10 @@ pub(super) enum Call {
     Differences { question: Question, against: Option<String> },
     /// Describe where the time of a trace went.
     Trace(TraceId),
+    /// List the most expensive conversations. The request is for `/api/conversations`.
+    Conversations(Box<Request<Body>>),
+    /// Show a page of a conversation. The request is for `/api/conversation`.
+    Conversation(Box<Request<Body>>, Page),
     /// Show the first rows of a statement.
     Sql(String),
 }
@@ -123,7 +130,7 @@ const SIZE: Argument =
     integer("max_characters", "Size limit of the response; defaults to 19000, and 0 is none");
 
 /// All tools.
-pub(super) const TOOLS: [ToolSpec; 13] = [
+pub(super) const TOOLS: [ToolSpec; 14] = [
     ToolSpec {
         name: "get-changes",
         description: "Begin here if something is wrong. Lists the incidents in a time range, most \
@@ -164,11 +171,30 @@ pub(super) const TOOLS: [ToolSpec; 13] = [
         result: ("trace-text", "text", "1"),
     },
     ToolSpec {
+        name: "read-conversation",
+        description: "Reads a conversation with a language model from start to end, across traces: each \
+             message once, with tokens, cost, latency and errors per turn. Without an id, lists the \
+             most expensive conversations of the last hour, or of start and end.",
+        arguments: &[
+            optional("id", "A conversation id, or the id of one of its traces"),
+            optional("start", "RFC 3339, or an age such as 15m"),
+            END,
+            integer(
+                "message_characters",
+                "Size limit of each message; defaults to 500, and 0 is none",
+            ),
+            OFFSET,
+            SIZE,
+        ],
+        action: Action::Conversation,
+        result: ("conversation", "text", "1"),
+    },
+    ToolSpec {
         name: "sql-query",
         description: "Runs a read-only SQL statement in DataFusion's dialect, and shows the first rows. The table spans has trace_id, span_id, \
                       parent_span_id, name, kind, status ('error'), status_message, start_time, duration_nanos, self_time_nanos, is_entry, root_name, \
                       and attributes such as \"resource.service.name\" and \"span.http.route\". Other tables: traces, services, events, links, \
-                      llm_calls. Table functions: traceql('{ … }'), trace('id'), service_graph(), critical_path('{ … }'). SHOW COLUMNS FROM spans \
+                      llm_calls, llm_messages. Table functions: traceql('{ … }'), trace('id'), service_graph(), critical_path('{ … }'). SHOW COLUMNS FROM spans \
                       and system.functions describe them. Always bound start_time, and aggregate.",
         arguments: &[required(
             "query",
@@ -468,6 +494,7 @@ impl ToolSpec {
                 Ok(Call::Differences { question: given.question()?, against })
             }
             Action::TraceText => trace_id(&given, "trace_id").map(Call::Trace),
+            Action::Conversation => conversation(&given, page),
             Action::Sql => Ok(Call::Sql(given.required("query")?.to_owned())),
             Action::MetricsInstant | Action::MetricsRange => {
                 self.check_query(given.required("query")?)?;
@@ -574,6 +601,23 @@ impl ToolSpec {
 
 fn trace_id(given: &Given<'_>, name: &str) -> Result<TraceId, String> {
     TraceId::parse_hex(given.required(name)?).map_err(|error| format!("invalid {name}: {error}"))
+}
+
+fn conversation(given: &Given<'_>, page: Page) -> Result<Call, String> {
+    let mut params = Vec::new();
+    for name in ["start", "end"] {
+        params.extend(given.time(name, name)?.map(|time| (name, format_rfc3339(time))));
+    }
+    let id = given.get("id");
+    if let Some(id) = id {
+        let characters = given.integer("message_characters")?.unwrap_or(MESSAGE_CHARS_DEFAULT);
+        params.extend([("id", id.to_owned()), ("max_characters", characters.to_string())]);
+    }
+    let params: Vec<(&str, &str)> = params.iter().map(|(name, it)| (*name, it.as_str())).collect();
+    Ok(match id {
+        Some(_) => Call::Conversation(Box::new(get("/api/conversation", &params)?), page),
+        None => Call::Conversations(Box::new(get("/api/conversations", &params)?)),
+    })
 }
 
 fn diff(given: &Given<'_>) -> Result<Request<Body>, String> {

@@ -5,9 +5,11 @@
 //! | [`table`] | tables, numbers and times |
 //! | [`trace`] | where the time of a trace went |
 //! | [`changes`] | the incidents of `/api/changes` |
+//! | [`conversations`] | conversations with language models |
 //! | [`differences`] | the ranking of `/api/differences` |
 
 pub mod changes;
+pub mod conversations;
 pub mod differences;
 pub mod table;
 pub mod trace;

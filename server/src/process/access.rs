@@ -96,6 +96,8 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/metrics/query_range", READ),
     ("/api/changes", READ),
     ("/api/differences", READ),
+    ("/api/conversations", READ),
+    ("/api/conversation", READ),
     ("/api/traceql", READ),
     ("/api/traceql/rewrite", READ),
     ("/api/sql", READ),

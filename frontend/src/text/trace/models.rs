@@ -4,24 +4,32 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde::Deserialize;
-use skein_proto::otlp::trace::v1::Span;
+use skein_engine::sql::llm_messages::{is_message_key, message_event};
+use skein_proto::otlp::{
+    common::v1::KeyValue,
+    trace::v1::{Span, span::Event},
+};
 
 use super::{Statements, rows};
-use crate::text::table::{count, grouped, number};
+use crate::{
+    conversations::Totals,
+    text::{conversations::usage, table::count},
+};
 
 /// A trace without an attribute that begins with one of these has no calls, and needs no statement.
 const PREFIXES: [&str; 5] = ["gen_ai.", "llm.", "ai.", "embedding.", "langfuse."];
 /// The most models that a line names.
 const MODELS_MAX: usize = 3;
+/// The attribute in which Pydantic AI repeats the history on the span of an agent.
+const AGENT_HISTORY: &str = "pydantic_ai.all_messages";
 
 #[derive(Debug, Deserialize)]
 struct Call {
     span_id: String,
     model: Option<String>,
-    input_tokens: Option<i64>,
-    cached_tokens: Option<i64>,
-    output_tokens: Option<i64>,
-    cost: Option<f64>,
+    conversation_id: Option<String>,
+    #[serde(flatten)]
+    totals: Totals,
 }
 
 /// The calls of a trace, by the id of their span.
@@ -39,8 +47,8 @@ impl ModelCalls {
         let first = spans.iter().find(|span| span.attributes.iter().any(|it| is_of_model(&it.key)));
         let Some(first) = first else { return Self::default() };
         let statement = format!(
-            "SELECT span_id, model, input_tokens, cached_tokens, output_tokens, cost \
-             FROM llm_calls WHERE trace_id = '{}'",
+            "SELECT span_id, model, conversation_id, {} FROM llm_calls WHERE trace_id = '{}'",
+            Totals::COLUMNS,
             hex::encode(&first.trace_id)
         );
         let calls: Option<Vec<Call>> = rows(sql, statement).await;
@@ -73,28 +81,34 @@ impl ModelCalls {
         named.extend((models.len() > MODELS_MAX).then_some("…"));
         (!calls.is_empty()).then(|| with_sums(named.join(", "), &calls))
     }
+
+    /// Returns the ids of the conversations of the calls. `trace_id` stands for calls without one.
+    pub(super) fn conversations<'a>(&'a self, trace_id: &'a str) -> BTreeSet<&'a str> {
+        self.calls
+            .values()
+            .map(|call| call.conversation_id.as_deref().unwrap_or(trace_id))
+            .collect()
+    }
+
+    /// Returns true if the conversation shows this attribute of `span`. Tools and chains have their
+    /// own arguments under the keys of whole requests, so those count only on calls.
+    pub(super) fn shows_attribute(&self, span: &Span, attribute: &KeyValue) -> bool {
+        let key = attribute.key.as_str();
+        let is_own = PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+            && !key.starts_with("langfuse.")
+            && !self.calls.is_empty();
+        is_message_key(key) && (is_own || self.calls.contains_key(&span.span_id))
+            || key == AGENT_HISTORY && !self.calls.is_empty()
+    }
+
+    /// Returns true if the conversation shows this event.
+    pub(super) fn shows_event(&self, event: &Event) -> bool {
+        !self.calls.is_empty() && message_event(&event.name).is_some()
+    }
 }
 
 /// Returns a text such as `small-1: 31 tokens in (16 cached), 9 out, cost 0.0021`.
 fn with_sums(title: String, calls: &[&Call]) -> String {
-    let sum = |of: fn(&Call) -> Option<i64>| {
-        let counts = calls.iter().filter_map(|call| of(call));
-        counts.map(|tokens| u64::try_from(tokens).unwrap_or(0)).reduce(u64::saturating_add)
-    };
-    let mut parts = Vec::new();
-    if let Some(input) = sum(|call| call.input_tokens) {
-        let cached = sum(|call| call.cached_tokens).filter(|cached| *cached > 0);
-        let cached = cached.map(|cached| format!(" ({} cached)", grouped(cached)));
-        parts.push(format!("{} in{}", count(input, "token"), cached.unwrap_or_default()));
-    }
-    if let Some(output) = sum(|call| call.output_tokens) {
-        let output = if parts.is_empty() { count(output, "token") } else { grouped(output) };
-        parts.push(format!("{output} out"));
-    }
-    let costs: Vec<f64> = calls.iter().filter_map(|call| call.cost).collect();
-    if !costs.is_empty() {
-        let least = if costs.len() < calls.len() { "at least " } else { "" };
-        parts.push(format!("cost {least}{}", number(costs.iter().sum())));
-    }
-    if parts.is_empty() { title } else { format!("{title}: {}", parts.join(", ")) }
+    let usage = usage(&Totals::sum(calls.iter().map(|call| call.totals)));
+    if usage.is_empty() { title } else { format!("{title}: {usage}") }
 }

@@ -10,7 +10,10 @@ use std::{
 
 use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
-    trace::v1::{ResourceSpans, Span, span::SpanKind},
+    trace::v1::{
+        ResourceSpans, Span,
+        span::{Event, SpanKind},
+    },
 };
 
 use super::{
@@ -19,10 +22,14 @@ use super::{
     failures,
     lines::{self, Line},
     logs,
+    models::ModelCalls,
     skew::Skew,
     tree::{self, Node},
 };
-use crate::text::table::{self, Screen, duration, grouped, shortened};
+use crate::text::{
+    conversations::RAISE_LIMIT,
+    table::{self, Screen, duration, grouped, shortened},
+};
 
 /// Lines of spans that a terminal shows.
 const LINES_MAX: usize = 100;
@@ -30,6 +37,8 @@ const LINES_MAX: usize = 100;
 /// must have.
 const CAUSES_MAX: usize = 3;
 const CAUSE_SHARE_MIN: f64 = 0.05;
+/// The most conversations that are named.
+const CONVERSATIONS_MAX: usize = 3;
 /// The column of the names of slow operations.
 const CAUSE_INDENT: usize = 19;
 /// Width of a column of times.
@@ -65,7 +74,7 @@ pub enum Detail {
     /// Each span on a line.
     EachSpan,
     /// Each span with its attributes, events and links. If `is_bounded` is true, a terminal shows
-    /// only as many spans as in a summary.
+    /// only as many spans as in a summary, and the messages of model calls are left out.
     #[allow(missing_docs)]
     Everything { is_bounded: bool },
 }
@@ -140,6 +149,8 @@ pub(super) fn render(resource_spans: &[ResourceSpans], context: &Context, style:
     if shown.len() < lines.len() {
         notes.push(left_out(&nodes, &lines, &shown, style.detail));
     }
+    notes.extend(conversation_notes(&context.models, &id, style.detail));
+    notes.extend(dropped_note(&nodes));
     if !notes.is_empty() {
         out.push('\n');
     }
@@ -169,6 +180,33 @@ fn missing_parents(nodes: &[Node<'_>]) -> Option<String> {
         table::clean(first.service),
         table::clean(&first.span.name),
     ))
+}
+
+/// Returns how the reader gets to the conversations that the calls of a trace belong to.
+fn conversation_notes(models: &ModelCalls, trace_id: &str, detail: Detail) -> Vec<String> {
+    let ids = models.conversations(trace_id);
+    let note = |id: &&str| {
+        let id = table::clean(id);
+        match detail {
+            Detail::Brief(_) => format!("read-conversation shows the messages, with the id {id}"),
+            _ => format!(
+                "read the messages with: skein conversation '{}'",
+                id.replace('\'', r"'\''")
+            ),
+        }
+    };
+    let mut notes: Vec<String> = ids.iter().take(CONVERSATIONS_MAX).map(note).collect();
+    if ids.len() > CONVERSATIONS_MAX {
+        notes.push(format!("the trace has {} conversations in all", grouped(ids.len() as u64)));
+    }
+    notes
+}
+
+/// Says how many spans lack attributes, since a sender's limit drops them silently.
+fn dropped_note(nodes: &[Node<'_>]) -> Option<String> {
+    let spans = nodes.iter().filter(|node| node.span.dropped_attributes_count > 0).count() as u64;
+    let spans = (spans > 0).then(|| table::count(spans, "span"))?;
+    Some(format!("attributes of {spans} were dropped: {RAISE_LIMIT}"))
 }
 
 /// A request of this length has usually called something.
@@ -363,9 +401,14 @@ impl<'a> Picture<'a> {
         if let Some(tokens) = self.context.models.of(self.spans(line)) {
             self.below(out, indent, &tokens, Screen::dim);
         }
-        if matches!(self.style.detail, Detail::Everything { .. }) {
+        let dropped: u64 = self.spans(line).map(|it| u64::from(it.dropped_attributes_count)).sum();
+        if dropped > 0 {
+            let text = format!("{} dropped", table::count(dropped, "attribute"));
+            self.below(out, indent, &text, Screen::bold);
+        }
+        if let Detail::Everything { is_bounded } = self.style.detail {
             let above = caller.map_or(&[][..], |caller| caller.resource);
-            details(out, first, above);
+            details(out, first, above, is_bounded.then_some(&self.context.models));
         }
     }
 
@@ -412,8 +455,8 @@ fn in_lines(text: &str, width: Option<usize>) -> Vec<String> {
 }
 
 /// Writes the attributes, events and links of a span below its line. Leaves out the attributes of
-/// its resource if the span above has the same.
-fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
+/// its resource if the span above has the same, and the messages that the conversations of `models` show.
+fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue], models: Option<&ModelCalls>) {
     let mut entry = |name: &str, value: &str| {
         // A stack trace keeps its lines. Other control characters could steer the terminal.
         let mut lines = value.lines().map(|line| table::clean(&line.replace('\t', "    ")));
@@ -423,7 +466,9 @@ fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
         }
     };
     let span: &Span = node.span;
-    for attribute in &span.attributes {
+    let is_message = |it: &KeyValue| models.is_some_and(|models| models.shows_attribute(span, it));
+    let is_message_event = |it: &Event| models.is_some_and(|models| models.shows_event(it));
+    for attribute in span.attributes.iter().filter(|it| !is_message(it)) {
         entry(&format!("{} = ", table::clean(&attribute.key)), &shown(attribute.value.as_ref()));
     }
     if node.resource != above {
@@ -432,13 +477,21 @@ fn details(out: &mut String, node: &Node<'_>, above: &[KeyValue]) {
             entry(&name, &shown(attribute.value.as_ref()));
         }
     }
-    for event in &span.events {
+    let of_events = span.events.iter().flat_map(|event| &event.attributes);
+    if span.attributes.iter().chain(of_events).any(is_message)
+        || span.events.iter().any(is_message_event)
+    {
+        entry("messages: ", "in the conversation, or with --all");
+    }
+    for event in span.events.iter().filter(|it| !is_message_event(it)) {
         let after = event.time_unix_nano.saturating_sub(node.interval().0);
         let is_record = logs::is_record(event);
         let heading = if is_record { logs::heading(event) } else { event.name.clone() };
         entry(&format!("event +{} ", duration(Duration::from_nanos(after))), &heading);
         for attribute in &event.attributes {
-            if is_record && logs::IN_HEADING.contains(&attribute.key.as_str()) {
+            if is_record && logs::IN_HEADING.contains(&attribute.key.as_str())
+                || is_message(attribute)
+            {
                 continue;
             }
             let name = format!("  {} = ", table::clean(&attribute.key));

@@ -1,0 +1,194 @@
+//! Conversations with language models as text: the list of the most expensive ones, and one of them
+//! from start to end.
+
+use std::{fmt::Write, time::Duration};
+
+use super::table::{self, Align, Screen, clean, count, grouped, number};
+use crate::conversations::{Call, Conversation, Conversations, Message, Totals};
+
+/// The indent of the text of a message.
+const INDENT: &str = "    ";
+
+const NO_MESSAGES: &str = "These calls have no messages. Many libraries record none by default: look for a setting \
+    such as OTEL_INSTRUMENTATION_GENAI_CAPTURE_MESSAGE_CONTENT. Messages that are sent as logs \
+    also need ingestion.log_events.enabled in the overrides.";
+
+/// The advice for a span of which the SDK has dropped attributes.
+pub(super) const RAISE_LIMIT: &str = "raise OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT in the sender";
+
+/// Returns a text such as `31 tokens in (16 cached), 9 out, cost 0.0021`, which also says what the sums
+/// lack. It is empty if there is nothing to say.
+pub(super) fn usage(totals: &Totals) -> String {
+    let mut parts = Vec::new();
+    if let Some(input) = totals.input_tokens {
+        let cached = totals.cached_tokens.filter(|cached| *cached > 0);
+        let cached = cached.map(|cached| format!(" ({} cached)", grouped(cached)));
+        parts.push(format!("{} in{}", count(input, "token"), cached.unwrap_or_default()));
+    }
+    if let Some(output) = totals.output_tokens {
+        let output = if parts.is_empty() { count(output, "token") } else { grouped(output) };
+        parts.push(format!("{output} out"));
+    }
+    if let Some(cost) = totals.cost {
+        let is_whole = totals.calls_without_counts + totals.calls_without_price == 0;
+        parts.push(format!("cost {}{}", if is_whole { "" } else { "at least " }, number(cost)));
+    }
+    parts.extend(gaps(totals));
+    parts.join(", ")
+}
+
+/// Says how many calls the sums leave out. Without any price, no cost is expected.
+fn gaps(totals: &Totals) -> Vec<String> {
+    let unpriced = if totals.cost.is_some() { totals.calls_without_price } else { 0 };
+    let gaps = [(totals.calls_without_counts, "token counts"), (unpriced, "a price")];
+    let gaps = gaps.into_iter().filter(|(calls, _)| *calls > 0);
+    gaps.map(|(calls, what)| format!("{} without {what}", count(calls, "call"))).collect()
+}
+
+fn duration(nanos: u64) -> String {
+    table::duration(Duration::from_nanos(nanos))
+}
+
+/// Joins the facts that are not empty.
+fn facts(all: impl IntoIterator<Item = String>) -> String {
+    all.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
+}
+
+fn errors<'a>(totals: &Totals, calls: impl Iterator<Item = &'a Call>) -> String {
+    let tools: u64 = calls.map(|call| call.failed_tools.len() as u64).sum();
+    let failures = [(totals.errors, "failed call"), (tools, "failed tool")];
+    facts(failures.into_iter().filter(|(n, _)| *n > 0).map(|(n, what)| count(n, what)))
+}
+
+/// Returns the list as a table. `open` tells the reader how to open one conversation.
+pub fn list(answer: &Conversations, screen: Screen, open: &str) -> String {
+    if answer.conversations.is_empty() {
+        return "no calls of models in this time range\n".to_owned();
+    }
+    let heading = [
+        ("conversation", Align::Whole),
+        ("cost", Align::Right),
+        ("input", Align::Right),
+        ("output", Align::Right),
+        ("turns", Align::Right),
+        ("calls", Align::Right),
+        ("errors", Align::Right),
+        ("no counts", Align::Right),
+        ("service", Align::Left),
+        ("start (UTC)", Align::Whole),
+    ];
+    let rows = answer.conversations.iter().map(|it| {
+        vec![
+            clean(&it.id),
+            it.totals.cost.map(number).unwrap_or_default(),
+            it.totals.input_tokens.map(grouped).unwrap_or_default(),
+            it.totals.output_tokens.map(grouped).unwrap_or_default(),
+            grouped(it.turns),
+            grouped(it.totals.calls),
+            grouped(it.totals.errors),
+            grouped(it.totals.calls_without_counts),
+            clean(it.service.as_deref().unwrap_or_default()),
+            table::seconds(it.start_unix_nano),
+        ]
+    });
+    let rows: Vec<Vec<String>> = rows.collect();
+    let mut out = table::render(&heading, &rows, screen.width.unwrap_or(usize::MAX));
+    let totals = Totals::sum(answer.conversations.iter().map(|it| it.totals));
+    let mut notes = Vec::new();
+    let gaps = gaps(&totals);
+    if !gaps.is_empty() {
+        notes.push(format!("These sums are too low: they have {}.", gaps.join(" and ")));
+    }
+    if totals.cost.is_none() {
+        notes.push("No call has a price in llm.prices, so the order is by tokens.".to_owned());
+    }
+    notes.extend(answer.has_more.then(|| "There are more: raise the limit.".to_owned()));
+    notes.push(open.to_owned());
+    let _ = writeln!(out, "\n{}", screen.dim(&notes.join("\n")));
+    out
+}
+
+/// Returns a conversation from start to end. `whole` tells the reader how to get shortened texts whole.
+pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> String {
+    let Conversation { id, totals, turns } = conversation;
+    let calls = || turns.iter().flat_map(|turn| &turn.calls);
+    let mut out = format!("conversation {}\n", clean(id));
+    let sizes = [count(turns.len() as u64, "turn"), count(totals.calls, "call")];
+    let sums = [errors(totals, calls()), usage(totals)];
+    let _ = writeln!(out, "{}", facts(sizes.into_iter().chain(sums)));
+    for (turn, ordinal) in turns.iter().zip(1_u64..) {
+        let start = table::seconds(turn.start_unix_nano);
+        let title = format!("turn {ordinal}  {start} UTC  trace {}", turn.trace_id);
+        let sums = facts([
+            duration(turn.duration_nanos),
+            count(turn.totals.calls, "call"),
+            errors(&turn.totals, turn.calls.iter()),
+            usage(&turn.totals),
+        ]);
+        let _ = writeln!(out, "\n{}\n{sums}", screen.bold(&title));
+        turn.calls.iter().for_each(|call| write_call(&mut out, call, screen));
+    }
+    let messages = || calls().flat_map(|call| &call.messages);
+    let mut notes = Vec::new();
+    if messages().next().is_none() {
+        notes.push(NO_MESSAGES.to_owned());
+    }
+    if messages().any(|message| message.omitted_characters > 0) {
+        notes.push(format!("Long texts are shortened: {whole}."));
+    }
+    let dropping = calls().filter(|call| call.dropped_attributes > 0).count() as u64;
+    if dropping > 0 {
+        let calls = count(dropping, "call");
+        notes.push(format!(
+            "The SDK has dropped attributes of {calls}, which can hide messages: {RAISE_LIMIT}."
+        ));
+    }
+    if !notes.is_empty() {
+        let _ = writeln!(out, "\n{}", screen.dim(&notes.join("\n")));
+    }
+    out
+}
+
+fn write_call(out: &mut String, call: &Call, screen: Screen) {
+    let (output, input): (Vec<&Message>, Vec<&Message>) =
+        call.messages.iter().partition(|message| message.is_output);
+    input.into_iter().for_each(|message| write_message(out, message, screen));
+    let model = clean(call.model.as_deref().unwrap_or("unknown model"));
+    let line = facts([format!("  → {model}"), duration(call.duration_nanos), usage(&call.totals)]);
+    let _ = writeln!(out, "{}", screen.dim(&line));
+    if call.totals.errors > 0 {
+        write_failure(out, "the call", call.error.as_deref(), screen);
+    }
+    output.into_iter().for_each(|message| write_message(out, message, screen));
+    for tool in &call.failed_tools {
+        write_failure(out, &tool.name, tool.error.as_deref(), screen);
+    }
+}
+
+fn write_failure(out: &mut String, what: &str, reason: Option<&str>, screen: Screen) {
+    let reason = reason.filter(|it| !it.is_empty()).map(|it| format!(": {it}"));
+    let line = format!("  ✗ {what} failed{}", reason.unwrap_or_default());
+    let _ = writeln!(out, "{}", screen.red(&clean(&line)));
+}
+
+fn write_message(out: &mut String, message: &Message, screen: Screen) {
+    let Message { role, kind, text, omitted_characters, .. } = message;
+    let tool = message.tool_name.as_deref().unwrap_or("a tool");
+    let label = match kind.as_str() {
+        "text" => role.clone(),
+        "tool_call" => format!("{role} calls {tool}"),
+        "tool_result" => format!("result of {tool}"),
+        other => format!("{role} ({other})"),
+    };
+    // Control characters could steer the terminal.
+    let mut lines = text.lines().map(|line| clean(&line.replace('\t', INDENT)));
+    let _ = write!(out, "  {}: {}", screen.cyan(&clean(&label)), lines.next().unwrap_or_default());
+    for line in lines {
+        let _ = write!(out, "\n{INDENT}{line}");
+    }
+    if *omitted_characters > 0 {
+        let more = format!("… [{} more characters]", grouped(*omitted_characters));
+        out.push_str(&screen.dim(&more));
+    }
+    out.push('\n');
+}
