@@ -9,6 +9,7 @@
 //! | `client_libraries` | what clients of Jaeger, Zipkin and OpenCensus send comes back field by field |
 //! | `otel_arrow` | what exporters of OTel-Arrow send comes back, whatever they do with schemas, dictionaries and ids |
 //! | `log_events` | log records become events of their spans |
+//! | `intake` | ingestion rules keep secrets out of every file; usage and predicted savings are right |
 //! | `files` | `skein load` takes traces in the forms in which people have them |
 //! | `generator` | metrics from spans at a Prometheus and at a receiver of remote write 2.0 |
 
@@ -16,6 +17,7 @@ pub mod client_libraries;
 pub mod collector;
 pub mod files;
 pub mod generator;
+pub mod intake;
 pub mod log_events;
 pub mod otel_arrow;
 pub mod otlp_exporters;

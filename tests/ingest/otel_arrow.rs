@@ -54,7 +54,7 @@ fn dataset(name: &str) -> PathBuf {
 
 /// The answers of a server on one stream.
 #[derive(Debug)]
-struct Answers {
+pub struct Answers {
     /// Batch id, code and message, in the order of the ids.
     statuses: Vec<(i64, i32, String)>,
     /// The gRPC code and message at the end.
@@ -63,7 +63,7 @@ struct Answers {
 
 impl Answers {
     /// Fails unless the server has accepted this number of batches, and no others.
-    fn assert_ok(&self, what: &str, batches: usize) {
+    pub fn assert_ok(&self, what: &str, batches: usize) {
         let expected: Vec<_> = (0..batches as i64).map(|id| (id, OK)).collect();
         let found: Vec<_> = self.statuses.iter().map(|(id, code, _)| (*id, *code)).collect();
         assert!(found == expected && self.end.0 == OK, "{what}: {batches} batches, {self:?}");
@@ -71,7 +71,7 @@ impl Answers {
 }
 
 /// Sends a file of requests to a server as an exporter does.
-fn send(
+pub fn send(
     python: &Path,
     client: &Client,
     exporter: &str,
@@ -100,7 +100,7 @@ fn of_tenant(tenant: &str) -> Value {
 }
 
 /// Writes requests to a file in the format of the datasets in `data/`.
-fn file_of(requests: &[ExportTraceServiceRequest]) -> tempfile::NamedTempFile {
+pub fn file_of(requests: &[ExportTraceServiceRequest]) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut plain = Vec::new();
     for request in requests {

@@ -74,6 +74,8 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/api/v2/traces/{traceID}", "/api/v2/traces/1", Permission("read")),
     ("/api/traces/{traceID}/keep", "/api/traces/1/keep", Permission("read")),
     ("/api/kept", "/api/kept", Permission("read")),
+    ("/api/intake/rules", "/api/intake/rules", Permission("admin")),
+    ("/api/intake/hash", "/api/intake/hash", Permission("read")),
     ("/api/erasures", "/api/erasures", Permission("read")),
     ("/api/erasures/{id}", "/api/erasures/1", Permission("read")),
     ("/api/deletions", "/api/deletions", Permission("admin")),
