@@ -604,6 +604,44 @@ paths:
                   status: { const: success }
                   data: { type: object, required: [version], properties: { application: { type: string }, version: { type: string } } }
         default: { $ref: "#/components/responses/Error" }
+  /api/intake/rules:
+    get:
+      operationId: listIngestionRules
+      tags: [Overrides]
+      summary: "List the tenant's ingestion rules, without their hash keys"
+      parameters: [{ $ref: "#/components/parameters/tenant" }]
+      responses:
+        "200":
+          description: Success.
+          content:
+            application/json:
+              schema: { type: object, required: [rules], properties: { rules: { type: array, items: { type: object } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /api/intake/hash:
+    post:
+      operationId: hashValue
+      tags: [Overrides]
+      summary: Get the hashes that ingestion rules store for a value
+      parameters: [{ $ref: "#/components/parameters/tenant" }]
+      requestBody:
+        required: true
+        content: { application/json: { schema: { type: object, required: [value], properties: { value: { type: string } } } } }
+      responses:
+        "200":
+          description: One entry for each rule that hashes.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [hashes]
+                properties:
+                  hashes:
+                    type: array
+                    items:
+                      type: object
+                      required: [rule, attributes, hash]
+                      properties: { rule: { type: string }, attributes: { type: array, items: { type: string } }, hash: { type: string } }
+        default: { $ref: "#/components/responses/Error" }
   /api/overrides:
     get:
       operationId: getOverrides
@@ -894,6 +932,15 @@ paths:
       operationId: getMetrics
       tags: [Process]
       summary: Get the process's Prometheus metrics
+      responses:
+        "200": { description: Success., content: { text/plain: {} } }
+        default: { $ref: "#/components/responses/Error" }
+  /usage_metrics:
+    get:
+      operationId: getUsageMetrics
+      tags: [Process]
+      summary: Get the received bytes by tenant and dimension
+      description: Needs `distributor.usage.cost_attribution.enabled`.
       responses:
         "200": { description: Success., content: { text/plain: {} } }
         default: { $ref: "#/components/responses/Error" }

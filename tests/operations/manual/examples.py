@@ -50,6 +50,11 @@ python -m moto.server -H 127.0.0.1 -p 9000 2>s3.log &
 until curl -fs -X PUT http://127.0.0.1:9000/traces; do sleep 0.2; done
 """
 LOAD = "skein load traces.otlp.zst --shift-to-now\n"
+OLD_CARD_NUMBER = """
+curl -H 'Content-Type: application/json' localhost:4318/v1/traces -d '{"resourceSpans":[{"scopeSpans":[{"spans":[{
+"traceId":"11111111111111111111111111111111","spanId":"1111111111111111","startTimeUnixNano":1767225600000000000,
+"attributes":[{"key":"db.query.text","value":{"stringValue":"INSERT INTO payments VALUES (4111111111111111)"}}]}]}]}]}'
+"""
 ALL_SPANS_ARE_THERE = "skein sql 'SELECT count(*) FROM spans' --format csv | grep -x 10305\n"
 
 #: What a page assumes. A Skein with the default ports stands in for Tempo.
@@ -58,6 +63,8 @@ SETUPS = {
     "guides/import-files.md": "skein &\n" + READY,
     "guides/migrate.md": "echo 'server: { http_listen_port: 3200 }' >tempo.yaml\nskein &\n" + READY + LOAD,
     "guides/production-s3.md": BUCKET,
+    "guides/sensitive-data.md": "echo 'overrides: {}' >overrides.yaml\n"
+    "HASH_KEY=0123456789abcdefgh skein -config.file=skein.yaml -config.expand-env &\n" + READY + OLD_CARD_NUMBER,
     "guides/trial-beside-tempo.md": "mkdir tempo\nenv -C tempo skein &\n" + READY,
 }
 

@@ -211,7 +211,7 @@ fn every_example_of_configuration_is_accepted() {
                     findings.holds(text, output.status.success(), || stderr(&output));
                     continue;
                 }
-                "# overrides.yaml" => {
+                "# overrides.yaml" | "# new-overrides.yaml" => {
                     write("example.yaml", text);
                     "overrides: { per_tenant_override_config: example.yaml }".to_owned()
                 }
@@ -226,6 +226,7 @@ fn every_example_of_configuration_is_accepted() {
             let output = Command::new(harness::binary())
                 .args(["-config.file=skein.yaml", "-config.expand-env", "-config.verify"])
                 .env("OIDC_SECRET", "secret")
+                .env("HASH_KEY", "0123456789abcdef")
                 .current_dir(dir.path())
                 .output()
                 .unwrap();

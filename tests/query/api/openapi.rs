@@ -43,6 +43,7 @@ fn the_openapi_file_describes_the_router() {
     let store = json!({ "backend": "local", "local": { "path": dir.path() } });
     let server = Server::start(json!({
         "query_frontend": { "mcp_server": { "enabled": true } },
+        "distributor": { "usage": { "cost_attribution": { "enabled": true } } },
         "overrides": { "user_configurable_overrides": { "enabled": true, "client": store } },
     }));
     let request = |method: &str, path: &str| {
