@@ -113,7 +113,7 @@ test("from the models to a call, whose conversation is only text", async () => {
   assert.equal(await models.count(), 0, "the last hour has no calls");
   await page.goto(`${server}/ui/rules?from=-6h`);
   await models.click();
-  await page.getByText("3 calls: 3,007 tokens in, 53 out, cost 0.350 for 2 of the calls").waitFor();
+  await page.getByText("3 calls: 3,007 tokens in, 53 out, cost at least 0.350, 1 call without a price").waitFor();
   await row("small-1").getByRole("link").click();
   await page.getByRole("region", { name: "Calls", exact: true }).getByRole("link").first().click();
 
@@ -128,6 +128,20 @@ test("from the models to a call, whose conversation is only text", async () => {
   assert.equal(await page.locator("main img").count(), 0);
   await row("chat silent").click();
   await talk.getByText("This span has no messages").waitFor();
+  await page.getByRole("link", { name: "Read the whole conversation" }).click();
+  await page.getByRole("region", { name: "Turn 1" }).getByText("It rains.").waitFor();
+});
+
+test("the most expensive conversation has each message once, as text", async () => {
+  await page.goto(`${server}/ui/models?from=-6h`);
+  await page.getByRole("region", { name: "Most expensive conversations" }).getByRole("link").first().click();
+  await page.getByText("1 turn, 3 calls: 3,007 tokens in").waitFor();
+  const turn = page.getByRole("region", { name: "Turn 1" });
+  await turn.getByText("Result of weather").waitFor();
+  assert.equal(await turn.getByText(MARKUP).count(), 1);
+  assert.equal(await page.locator("main img").count(), 0);
+  await turn.getByRole("link", { name: "Turn 1" }).click();
+  await page.waitForURL(new RegExp(ids.agent));
 });
 
 test("an alert leads to its trace, and only safe annotations are links", async () => {
@@ -163,6 +177,7 @@ test("links, conversations, models and rules are accessible, and fit a phone", a
     [`/ui/trace/${ids.agent}`, ".talk article"],
     [`/ui/trace/${ids.order}`, "a.note-link"],
     ["/ui/models?from=-6h", "tbody tr"],
+    [`/ui/models?conversation=${ids.agent}`, ".turn article"],
     ["/ui/rules", ".alert"],
   ]) {
     await page.goto(server + path);

@@ -48,7 +48,12 @@ function agent() {
     ...alike,
   ];
   const loaded = analysed("a", spansOf(rows), "");
-  const call = { model: "small", provider: "", usage: { ...UNUSED, calls: 1, input: 1000, output: 10 } };
+  const call = {
+    model: "small",
+    provider: "",
+    conversation: "",
+    usage: { ...UNUSED, calls: 1, input: 1000, output: 10 },
+  };
   return { ...loaded, calls: summed(new Map([2, 3, 4, 5, 6, 7].map((span) => [span, call])), loaded.tree) };
 }
 

@@ -229,13 +229,16 @@ test("messages that the previous call had are folded, each once", () => {
   );
 });
 
-test("a missing count is not 0, and a cost says which calls it covers", () => {
-  const priced = { calls: 1, input: 1204, output: null, cached: 1024, cost: 0.000_161_4, priced: 1 };
-  const bare = { ...UNUSED, calls: 1 };
+test("a missing count is not 0, and a cost says how many calls it leaves out", () => {
+  const priced = { calls: 1, input: 1204, output: null, cached: 1024, cost: 0.000_161_4, uncounted: 0, unpriced: 0 };
+  const bare = { ...UNUSED, calls: 1, uncounted: 1 };
   assert.equal(tokensText(bare), "");
   assert.equal(usageText(bare), "no token counts");
   assert.equal(tokensText(added(bare, priced)), "1,204 → –");
-  assert.equal(usageText(added(priced, bare)), "1,204 tokens in (1,024 cached), cost 0.000161 for 1 of the calls");
+  assert.equal(
+    usageText(added(priced, bare)),
+    "1,204 tokens in (1,024 cached), cost at least 0.000161, 1 call without token counts",
+  );
   assert.deepEqual([0, 0.5, 1234.567, null].map(costText), ["0.00", "0.500", "1,234.57", "–"]);
 });
 

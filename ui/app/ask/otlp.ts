@@ -34,6 +34,7 @@ export interface Span {
   startTimeUnixNano?: string;
   status?: { code?: string | number; message?: string };
   attributes?: KeyValue[];
+  droppedAttributesCount?: number;
   events?: Event[];
   links?: Link[];
 }

@@ -3,13 +3,15 @@
 import { percentile, text, time, weighted } from "../ask/sql.ts";
 import type { Order } from "../parts/table.tsx";
 import type { Range } from "../time.ts";
+import { IS_UNPRICED } from "./usage.ts";
 
 /** Pairs of model and service in the table. */
 export const GROUPS_MAX = 1000;
 /** Calls in the list of one pair. */
 export const LISTED_MAX = 200;
 
-const MODEL = "coalesce(model, '')";
+/** A failed call has no response, and so not the dated name that responses have. */
+const MODEL = "coalesce(request_model, '')";
 const SERVICE = `coalesce("resource.service.name", '')`;
 
 /** The columns by which the server can order a list of calls. */
@@ -27,7 +29,7 @@ export function groupsStatement(range: Range): string {
   ${percentile("duration_nanos", 0.5)} AS p50_nanos,
   ${percentile("duration_nanos", 0.95)} AS p95_nanos,
   ${["input_tokens", "cached_tokens", "output_tokens"].map(tokens).join(", ")},
-  sum(cost * weight) AS cost, ${weighted("cost IS NOT NULL")} AS priced
+  sum(cost * weight) AS cost, ${weighted("lacks_counts")} AS uncounted, ${weighted(IS_UNPRICED)} AS unpriced
 ${callsIn(range)}
 GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2`;
 }

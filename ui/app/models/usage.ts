@@ -11,13 +11,26 @@ export interface Usage {
   /** The part of `input` that came from the provider's cache. */
   cached: number | null;
   cost: number | null;
-  /** The calls that have a cost. */
-  priced: number;
+  /** The successful calls whose tokens are missing from these figures. */
+  uncounted: number;
+  /** The calls that have token counts, but no price. */
+  unpriced: number;
 }
 
-export const UNUSED: Usage = { calls: 0, input: null, output: null, cached: null, cost: null, priced: 0 };
+export const UNUSED: Usage = {
+  calls: 0,
+  input: null,
+  output: null,
+  cached: null,
+  cost: null,
+  uncounted: 0,
+  unpriced: 0,
+};
 
-/** Reads a row of `llm_calls`, or a row of sums with the same names and with `calls` and `priced`. */
+/** The condition for a row of `llm_calls` that has token counts, but no price. */
+export const IS_UNPRICED = "cost IS NULL AND coalesce(input_tokens, output_tokens) IS NOT NULL";
+
+/** Reads a row of `llm_calls` with `uncounted` and `unpriced`, or a row of their sums with `calls`. */
 export function usageOf(row: Row): Usage {
   const figure = (name: string) => (row[name] === null ? null : Number(row[name]));
   return {
@@ -26,7 +39,8 @@ export function usageOf(row: Row): Usage {
     output: figure("output_tokens"),
     cached: figure("cached_tokens"),
     cost: figure("cost"),
-    priced: Number(row.priced ?? (row.cost === null ? 0 : 1)),
+    uncounted: Number(row.uncounted),
+    unpriced: Number(row.unpriced),
   };
 }
 
@@ -38,11 +52,12 @@ export function added(one: Usage, other: Usage): Usage {
     output: sum(one.output, other.output),
     cached: sum(one.cached, other.cached),
     cost: sum(one.cost, other.cost),
-    priced: one.priced + other.priced,
+    uncounted: one.uncounted + other.uncounted,
+    unpriced: one.unpriced + other.unpriced,
   };
 }
 
-export function callsText({ calls }: Usage): string {
+export function callsText({ calls }: { calls: number }): string {
   return `${count(calls)} ${calls === 1 ? "call" : "calls"}`;
 }
 
@@ -63,12 +78,15 @@ export function costText(cost: number | null): string {
   return `${count(Number(whole))}.${fraction}`;
 }
 
-/** `1,204 tokens in (1,024 cached), 96 out, cost 0.000161`. */
-export function usageText({ calls, input, output, cached, cost, priced }: Usage): string {
+/** `1,204 tokens in (1,024 cached), 96 out, cost 0.000161`. It also says how many calls the figures leave out. */
+export function usageText({ calls, input, output, cached, cost, uncounted, unpriced }: Usage): string {
+  if (input === null && output === null && calls === 1) return "no token counts";
   const parts = [
     input !== null && `${count(input)} tokens in${cached ? ` (${count(cached)} cached)` : ""}`,
     output !== null && `${count(output)}${input === null ? " tokens" : ""} out`,
-    cost !== null && `cost ${costText(cost)}${priced < calls ? ` for ${count(priced)} of the calls` : ""}`,
+    cost !== null && `cost ${uncounted + unpriced > 0 ? "at least " : ""}${costText(cost)}`,
+    uncounted > 0 && `${callsText({ calls: uncounted })} without token counts`,
+    cost !== null && unpriced > 0 && `${callsText({ calls: unpriced })} without a price`,
   ];
   return parts.filter(Boolean).join(", ") || "no token counts";
 }

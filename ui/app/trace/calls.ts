@@ -1,7 +1,7 @@
 // The calls of language models in a trace, and their sums for each span above them.
 
 import { text } from "../ask/sql.ts";
-import { added, UNUSED, type Usage, usageOf } from "../models/usage.ts";
+import { added, IS_UNPRICED, UNUSED, type Usage, usageOf } from "../models/usage.ts";
 import { rowsBySpan } from "./lookup.ts";
 import { LABEL_MAX, type Spans } from "./spans.ts";
 import type { Tree } from "./tree.ts";
@@ -13,6 +13,8 @@ const WRAPPERS_MAX = 2;
 export interface Call {
   model: string;
   provider: string;
+  /** The id of its conversation, or else of its trace. */
+  conversation: string;
   usage: Usage;
 }
 
@@ -29,14 +31,16 @@ export const NO_CALLS: Calls = { bySpan: new Map(), sums: new Map(), total: UNUS
 
 export async function callsOf(id: string, spans: Spans, tree: Tree, signal: AbortSignal): Promise<Calls> {
   const rows = await rowsBySpan(
-    `SELECT span_id, model, provider, input_tokens, output_tokens, cached_tokens, cost
+    `SELECT span_id, model, provider, input_tokens, output_tokens, cached_tokens, cost, conversation_id,
+       CAST(lacks_counts AS INT) AS uncounted, CAST(${IS_UNPRICED} AS INT) AS unpriced
      FROM llm_calls WHERE trace_id = ${text(id)} LIMIT ${CALLS_MAX + 1}`,
     spans,
     signal,
   );
   const label = (value: unknown) => String(value ?? "").slice(0, LABEL_MAX);
   const calls = rows.slice(0, CALLS_MAX).map(([span, row]): [number, Call] => {
-    return [span, { model: label(row.model), provider: label(row.provider), usage: usageOf(row) }];
+    const conversation = String(row.conversation_id ?? id);
+    return [span, { model: label(row.model), provider: label(row.provider), conversation, usage: usageOf(row) }];
   });
   return { ...summed(new Map(calls), tree), isCut: rows.length > CALLS_MAX };
 }

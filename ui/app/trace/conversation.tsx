@@ -2,18 +2,19 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { type Found, hexId } from "../ask/otlp.ts";
-import { type Conversation, conversationOf, isEmpty, type Message, type Part, runsOf } from "../models/messages.ts";
+import { conversationHref } from "../models/conversations.ts";
+import { type Conversation, conversationOf, isEmpty, type Message, runsOf } from "../models/messages.ts";
+import { NoMessages, Said } from "../models/said.tsx";
 import { callsText, usageText } from "../models/usage.ts";
+import { place } from "../place.ts";
 import { count } from "../time.ts";
 import { holdersOf, previousCall } from "./calls.ts";
 import { useFound } from "./found.ts";
 import type { Loaded } from "./loaded.ts";
-import { Long } from "./long.tsx";
 import { LABEL_MAX } from "./spans.ts";
 
 /** Of a longer list, the last messages are shown until the reader asks for the others. */
 const MESSAGES_SHOWN = 20;
-const TEXT_SHOWN = 1200;
 const NOTHING: Conversation = { input: [], output: [] };
 /** Reasons for the end of an answer that are not worth a word. */
 const USUAL_FINISH = /^(|stop|end_turn|completed|tool_calls?|tool_use|function_call)$/i;
@@ -52,7 +53,12 @@ export function CallOfModel({ loaded, span, it, own }: Props) {
       {sum && (
         <p class="say">
           <b>{call ? call.model || "Unknown model" : callsText(sum)}</b>
-          {call ? call.provider && ` of ${call.provider}` : " in descendant spans"}: {usageText(call?.usage ?? sum)}.
+          {call ? call.provider && ` of ${call.provider}` : " in descendant spans"}: {usageText(call?.usage ?? sum)}.{" "}
+          {call && (
+            <a class="link" href={conversationHref(place(), call.conversation)}>
+              Read the whole conversation
+            </a>
+          )}
         </p>
       )}
       {isTalk && (
@@ -69,15 +75,7 @@ export function CallOfModel({ loaded, span, it, own }: Props) {
 
 function Talk({ talk, earlier }: { talk: Conversation; earlier: Conversation }) {
   const runs = useMemo(() => runsOf(talk.input, earlier), [talk, earlier]);
-  if (isEmpty(talk)) {
-    return (
-      <p class="quiet">
-        This span has no messages. Many libraries send none by default: look for a setting such as{" "}
-        <code>OTEL_INSTRUMENTATION_GENAI_CAPTURE_MESSAGE_CONTENT</code>. Messages that are sent as logs also need the
-        override <code>ingestion.log_events.enabled</code>.
-      </p>
-    );
-  }
+  if (isEmpty(talk)) return <NoMessages of="This span has" />;
   return (
     <>
       {runs.map(({ isKnown, messages }, at) =>
@@ -124,30 +122,5 @@ function Messages({ messages, isAnswer = false }: { messages: Message[]; isAnswe
         </article>
       ))}
     </>
-  );
-}
-
-const CAPTIONS: Record<Part["kind"], string> = {
-  text: "",
-  reasoning: "Reasoning",
-  call: "Calls",
-  result: "Result",
-  raw: "Truncated or invalid JSON, shown as received",
-  other: "Non-text content",
-};
-
-function Said({ part: { kind, text, tool } }: { part: Part }) {
-  return (
-    <div class={`said-${kind}`}>
-      {kind !== "text" && (
-        <p class="soft">
-          {CAPTIONS[kind]}
-          {kind === "result" && tool && " of"} {tool && <b>{tool.slice(0, LABEL_MAX)}</b>}
-        </p>
-      )}
-      <p class="words" dir="auto">
-        <Long text={text} most={TEXT_SHOWN} />
-      </p>
-    </div>
   );
 }

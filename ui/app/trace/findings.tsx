@@ -1,6 +1,8 @@
 // What a reader should know of a trace besides its time: clock skew, its links, and its calls of models.
 
+import { conversationHref } from "../models/conversations.ts";
 import { callsText, usageText } from "../models/usage.ts";
+import { place } from "../place.ts";
 import { count } from "../time.ts";
 import { CALLS_MAX } from "./calls.ts";
 import { OtherSides } from "./linked.tsx";
@@ -29,7 +31,10 @@ export function Findings({ loaded, select }: { loaded: Loaded; select: (span: nu
           <button class="link" type="button" title="Show the first call" onClick={() => select(firstCall)}>
             {callsText(calls.total)} to {calls.total.calls === 1 ? "a model" : "models"}
           </button>
-          : {usageText(calls.total)}.{calls.isCut && ` Totals cover only ${count(CALLS_MAX)} calls.`}
+          : {usageText(calls.total)}.{calls.isCut && ` Totals cover only ${count(CALLS_MAX)} calls.`}{" "}
+          <a class="link" href={conversationHref(place(), calls.bySpan.get(firstCall)?.conversation ?? loaded.id)}>
+            Read the conversation
+          </a>
         </p>
       )}
       {missing.map((problem) => (

@@ -6,6 +6,7 @@ import { type AnyValue, type Found, hexId, type KeyValue, valueText } from "../a
 import { percentile, text, time, weighted } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
 import { conversationOf, isEmpty, isMessageEvent, isMessageKey } from "../models/messages.ts";
+import { Dropped } from "../models/said.tsx";
 import { Copy } from "../parts/copy.tsx";
 import { useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
@@ -115,6 +116,11 @@ function Single(props: Props) {
       {it && talk && (
         <>
           {hasWarning && <Events it={it} isBelow={isBelow} />}
+          {Boolean(it.span.droppedAttributesCount) && (
+            <p class="say">
+              <Dropped attributes={it.span.droppedAttributesCount} />
+            </p>
+          )}
           <CallOfModel loaded={loaded} span={span} it={it} own={talk} />
           <LinksOfSpan loaded={loaded} span={span} it={it} />
           <Attributes

@@ -1,10 +1,12 @@
-// Models: calls of language models by model and service, and the calls behind each row.
+// Models: calls of language models by model and service, the calls behind each row, and the most expensive conversations.
 
 import { useEffect } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { reasonsOf, spanKey } from "../ask/errors.ts";
 import { useKeys } from "../keys.ts";
+import { CONVERSATIONS_MAX, conversationHref, mostExpensive, type Summary } from "../models/conversations.ts";
 import { callsStatement, GROUPS_MAX, groupsStatement, LATEST, LISTED_MAX, orderOf } from "../models/statements.ts";
+import { Transcript } from "../models/transcript.tsx";
 import { added, callsText, costText, countText, UNUSED, usageOf, usageText } from "../models/usage.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { type Column, parseOrder, Table } from "../parts/table.tsx";
@@ -16,9 +18,10 @@ import { go, print } from "../url.ts";
 const DAY_MS = 86_400_000;
 const MINUTE_MS = 60_000;
 const NO_MODEL = "(unknown model)";
+const UNCOUNTED = "Without counts";
 
 export function Models() {
-  const { calls } = usePlace().params;
+  const { calls, conversation } = usePlace().params;
   const within = useRange();
   useEffect(() => {
     document.title = "Models · Skein";
@@ -26,7 +29,13 @@ export function Models() {
   return (
     <div class="page models">
       <h1 class="hidden">Models</h1>
-      {calls ? <Calls within={within} /> : <Groups within={within} />}
+      {conversation ? (
+        <Transcript key={conversation} id={conversation} />
+      ) : calls ? (
+        <Calls within={within} />
+      ) : (
+        <Groups within={within} />
+      )}
     </div>
   );
 }
@@ -89,6 +98,7 @@ function Groups({ within }: { within: Range }) {
     figure("p50_nanos", "p50", durationText, "minor"),
     figure("p95_nanos", "p95", durationText, "minor"),
     ...usageColumns(rows),
+    ...(total.uncounted > 0 ? [figure("uncounted", UNCOUNTED, countText)] : []),
   ];
   return (
     <>
@@ -113,11 +123,71 @@ function Groups({ within }: { within: Range }) {
           The table and totals cover the top {count(GROUPS_MAX)} model and service pairs. Export to get all.
         </p>
       )}
-      {total.priced < total.calls && (
+      {total.uncounted > 0 && (
         <p class="hint">
-          Costs require token counts on the span, and a price for the model in the <code>llm.prices</code> setting.
+          Tokens and costs are too low, because some calls have no token counts. If their spans have dropped attributes,
+          raise <code>OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT</code> in the sender.
         </p>
       )}
+      {total.unpriced > 0 && (
+        <p class="hint">
+          Costs require a price for the model in the <code>llm.prices</code> setting.
+        </p>
+      )}
+      <Conversations within={within} />
+    </>
+  );
+}
+
+function Conversations({ within }: { within: Range }) {
+  const here = usePlace();
+  const load = useLoad((signal) => mostExpensive(within, signal), [within]);
+  if (!load.data) return <LoadStatus load={load} />;
+  const { conversations, hasMore } = load.data;
+  const hasCosts = conversations.some(({ cost }) => cost !== null);
+  const number = (name: string, show: (row: Summary) => string, kind = ""): Column<Summary> => {
+    return { key: name, name, kind, isNumber: true, cell: show };
+  };
+  const columns: Column<Summary>[] = [
+    {
+      key: "conversation",
+      name: "Conversation",
+      cell: ({ id }) => (
+        <a class="cover" href={conversationHref(here, id)}>
+          <b>{id}</b>
+        </a>
+      ),
+    },
+    { key: "by", name: "Service", kind: "minor", cell: (row) => row.service },
+    {
+      key: "began",
+      name: "Start",
+      kind: "minor",
+      cell: (row) => clock(row.startUnixNano / 1e6, here.params.tz === "utc", true),
+    },
+    number("Turns", (row) => count(row.turns), "minor"),
+    number("Calls", (row) => count(row.calls)),
+    { ...number("Errors", (row) => count(row.errors), "minor"), tone: (row) => (row.errors ? "errors" : "quiet") },
+    number("Input tokens", (row) => countText(row.inputTokens)),
+    number("Output tokens", (row) => countText(row.outputTokens), "minor"),
+  ];
+  if (hasCosts) {
+    const isLow = (row: Summary) => row.cost !== null && row.callsWithoutCounts + row.callsWithoutPrice > 0;
+    columns.push(number("Cost", (row) => `${isLow(row) ? "≥ " : ""}${costText(row.cost)}`));
+  }
+  if (conversations.some((row) => row.callsWithoutCounts > 0)) {
+    columns.push(number(UNCOUNTED, (row) => count(row.callsWithoutCounts)));
+  }
+  const title = hasCosts ? "Most expensive conversations" : "Conversations with the most tokens";
+  return (
+    <>
+      <div class="facts-bar later">
+        <h2>{title}</h2>
+      </div>
+      <section {...marked(load, "card list")} aria-label={title}>
+        <Table label="Conversations, table" columns={columns} rows={conversations} keyOf={({ id }) => id} />
+      </section>
+      {hasMore && <p class="hint">Showing the first {CONVERSATIONS_MAX}, by their calls in this time range.</p>}
     </>
   );
 }

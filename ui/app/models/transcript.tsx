@@ -1,0 +1,138 @@
+// A conversation from start to end: its turns, their calls of models, and each message once.
+
+import { useState } from "preact/hooks";
+import { useKeys } from "../keys.ts";
+import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
+import { open, place, usePlace, useRange } from "../place.ts";
+import { clock, count, duration } from "../time.ts";
+import { LABEL_MAX } from "../trace/spans.ts";
+import { go, print } from "../url.ts";
+import { type Call, conversationById, type Message, type Turn, usageOfTotals } from "./conversations.ts";
+import type { Part } from "./messages.ts";
+import { Dropped, NoMessages, Said } from "./said.tsx";
+import { callsText, usageText } from "./usage.ts";
+
+/** The calls that are drawn before the reader asks for more. */
+const CALLS_SHOWN = 200;
+
+const KINDS: Record<Message["kind"], Part["kind"]> = {
+  text: "text",
+  reasoning: "reasoning",
+  tool_call: "call",
+  tool_result: "result",
+  media: "other",
+  raw: "raw",
+};
+
+export function Transcript({ id }: { id: string }) {
+  const back = go(usePlace(), "models");
+  const load = useLoad((signal) => conversationById(id, signal), [id, useRange()]);
+  const [shown, setShown] = useState(CALLS_SHOWN);
+  useKeys({ Escape: () => open(back) });
+  const { totals, turns = [] } = load.data ?? {};
+  const calls = turns.flatMap((turn) => turn.calls);
+  const visible = new Set(calls.slice(0, shown));
+  return (
+    <>
+      <div class="facts-bar">
+        <a class="link" href={print(back)}>
+          ← All models
+        </a>
+        <h2>
+          Conversation <b>{(load.data?.id ?? id).slice(0, LABEL_MAX)}</b>
+        </h2>
+        {totals && (
+          <span role="status">
+            {count(turns.length)} {turns.length === 1 ? "turn" : "turns"}, {callsText(totals)}:{" "}
+            {usageText(usageOfTotals(totals))}
+            <Failures calls={calls} />
+          </span>
+        )}
+      </div>
+      <LoadStatus load={load} />
+      {totals && calls.every(({ messages }) => messages.length === 0) && <NoMessages of="These calls have" />}
+      {turns.map(
+        (turn, at) =>
+          visible.has(turn.calls[0]) && (
+            <section key={turn.traceId} {...marked(load, "card talk turn")} aria-label={`Turn ${at + 1}`}>
+              <Heading turn={turn} number={at + 1} />
+              {turn.calls
+                .filter((call) => visible.has(call))
+                .map((call) => (
+                  <Step key={call.spanId} call={call} trace={turn.traceId} />
+                ))}
+            </section>
+          ),
+      )}
+      {calls.length > shown && (
+        <button class="btn" type="button" onClick={() => setShown(shown + CALLS_SHOWN)}>
+          Show more of the {count(calls.length - shown)} later calls
+        </button>
+      )}
+    </>
+  );
+}
+
+function traceHref(trace: string, span = ""): string {
+  return print(go(place(), "trace", { span }, trace));
+}
+
+function Failures({ calls }: { calls: Call[] }) {
+  const failures = calls.reduce((sum, { errors, failedTools }) => sum + errors + failedTools.length, 0);
+  return failures > 0 ? <span class="bad">, {`${count(failures)} ${failures === 1 ? "error" : "errors"}`}</span> : null;
+}
+
+function Heading({ turn, number }: { turn: Turn; number: number }) {
+  const { traceId, startUnixNano, durationNanos, totals, calls } = turn;
+  return (
+    <h3>
+      <a class="link" href={traceHref(traceId)} title="Open its trace">
+        Turn {number}
+      </a>{" "}
+      <span>
+        {clock(startUnixNano / 1e6, place().params.tz === "utc", true)}, {duration(durationNanos)}, {callsText(totals)}:{" "}
+        {usageText(usageOfTotals(totals))}
+        <Failures calls={calls} />
+      </span>
+    </h3>
+  );
+}
+
+/** One call: its new input, its figures, its reply, and the tools that have then failed. */
+function Step({ call, trace }: { call: Call; trace: string }) {
+  const { spanId, model, durationNanos, errors, error, droppedAttributes, messages, failedTools } = call;
+  return (
+    <>
+      <Messages messages={messages.filter(({ isOutput }) => !isOutput)} />
+      <p class="soft">
+        <a class="link" href={traceHref(trace, spanId)}>
+          {model?.slice(0, LABEL_MAX) || "Unknown model"}
+        </a>
+        , {duration(durationNanos)}, {usageText(usageOfTotals(call))}. <Dropped attributes={droppedAttributes} />
+      </p>
+      {errors > 0 && <p class="bad">The call failed{error && `: ${error}`}</p>}
+      <Messages messages={messages.filter(({ isOutput }) => isOutput)} />
+      {failedTools.map((tool) => (
+        <p key={tool.spanId} class="bad">
+          <a class="link" href={traceHref(trace, tool.spanId)}>
+            {tool.name.slice(0, LABEL_MAX)}
+          </a>{" "}
+          failed{tool.error && `: ${tool.error}`}
+        </p>
+      ))}
+    </>
+  );
+}
+
+function Messages({ messages }: { messages: Message[] }) {
+  return (
+    <>
+      {messages.map(({ position, role, kind, text, toolName, isOutput }) => (
+        <article key={position} class={isOutput ? "answer" : ""}>
+          <h4>{role.slice(0, LABEL_MAX)}</h4>
+          <Said part={{ kind: KINDS[kind], text, tool: toolName ?? "" }} />
+        </article>
+      ))}
+    </>
+  );
+}
