@@ -423,6 +423,35 @@ paths:
       responses:
         "200": { description: Success., content: { application/json: { schema: { $ref: "#/components/schemas/Differences" } } } }
         default: { $ref: "#/components/responses/Error" }
+  /api/conversations:
+    get:
+      operationId: listConversations
+      tags: [Analysis]
+      summary: List the most expensive conversations with language models
+      parameters:
+        - { $ref: "#/components/parameters/tenant" }
+        - { $ref: "#/components/parameters/start" }
+        - { $ref: "#/components/parameters/end" }
+        - { $ref: "#/components/parameters/since" }
+        - { $ref: "#/components/parameters/limit" }
+      responses:
+        "200": { description: Success., content: { application/json: { schema: { $ref: "#/components/schemas/Conversations" } } } }
+        default: { $ref: "#/components/responses/Error" }
+  /api/conversation:
+    get:
+      operationId: getConversation
+      tags: [Analysis]
+      summary: Read a conversation from start to end
+      parameters:
+        - { $ref: "#/components/parameters/tenant" }
+        - { name: id, in: query, required: true, description: "A conversation id, or the id of one of its traces.", schema: { type: string } }
+        - { $ref: "#/components/parameters/start" }
+        - { $ref: "#/components/parameters/end" }
+        - { $ref: "#/components/parameters/since" }
+        - { name: max_characters, in: query, description: The length at which the text of each message is cut., schema: { type: integer, minimum: 0 } }
+      responses:
+        "200": { description: Success., content: { application/json: { schema: { $ref: "#/components/schemas/Conversation" } } } }
+        default: { $ref: "#/components/responses/Error" }
   /api/traces/{traceID}/keep:
     get:
       operationId: getKept
@@ -1426,6 +1455,80 @@ components:
         omitted: { type: integer }
         thinned_until: { type: [number, "null"] }
         differences: { type: array, items: { $ref: "#/components/schemas/Difference" } }
+    LlmTotals:
+      type: object
+      required: [calls, errors, callsWithoutCounts, callsWithoutPrice]
+      properties:
+        calls: { type: integer }
+        errors: { type: integer }
+        inputTokens: { type: [integer, "null"] }
+        cachedTokens: { type: [integer, "null"] }
+        outputTokens: { type: [integer, "null"] }
+        cost: { type: [number, "null"] }
+        callsWithoutCounts: { type: integer }
+        callsWithoutPrice: { type: integer }
+    Conversations:
+      type: object
+      required: [conversations, hasMore]
+      properties:
+        hasMore: { type: boolean }
+        conversations:
+          type: array
+          items:
+            allOf:
+              - { $ref: "#/components/schemas/LlmTotals" }
+              - type: object
+                properties:
+                  id: { type: string }
+                  service: { type: [string, "null"] }
+                  startUnixNano: { type: integer, format: int64 }
+                  turns: { type: integer }
+    Conversation:
+      type: object
+      required: [id, totals, turns]
+      properties:
+        id: { type: string }
+        totals: { $ref: "#/components/schemas/LlmTotals" }
+        turns:
+          type: array
+          items:
+            type: object
+            properties:
+              traceId: { type: string }
+              startUnixNano: { type: integer, format: int64 }
+              durationNanos: { type: integer, format: int64 }
+              totals: { $ref: "#/components/schemas/LlmTotals" }
+              calls: { type: array, items: { $ref: "#/components/schemas/LlmCall" } }
+    LlmCall:
+      allOf:
+        - { $ref: "#/components/schemas/LlmTotals" }
+        - type: object
+          properties:
+            spanId: { type: string }
+            service: { type: [string, "null"] }
+            model: { type: [string, "null"] }
+            startUnixNano: { type: integer, format: int64 }
+            durationNanos: { type: integer, format: int64 }
+            error: { type: [string, "null"] }
+            droppedAttributes: { type: integer }
+            messages: { type: array, items: { $ref: "#/components/schemas/LlmMessage" } }
+            failedTools:
+              type: array
+              items:
+                type: object
+                properties: { spanId: { type: string }, name: { type: string }, error: { type: [string, "null"] } }
+    LlmMessage:
+      type: object
+      required: [position, role, kind, text, omittedCharacters, isOutput]
+      properties:
+        position: { type: integer }
+        role: { type: string }
+        kind: { type: string, enum: [text, reasoning, tool_call, tool_result, media, raw] }
+        text: { type: string }
+        omittedCharacters: { type: integer }
+        toolName: { type: [string, "null"] }
+        toolCallId: { type: [string, "null"] }
+        isOutput: { type: boolean }
     Advice:
       type: object
       required: [text]

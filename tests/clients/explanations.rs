@@ -2,6 +2,7 @@
 //! failures have in common, where a message went, and why an answer is empty.
 
 mod advice;
+mod conversations;
 mod mcp;
 mod traces;
 

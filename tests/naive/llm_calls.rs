@@ -253,6 +253,60 @@ fn vercel_and_langfuse_report_usage_under_their_own_names() {
 }
 
 #[test]
+fn the_input_includes_the_cache_also_if_it_is_reported_beside_it() {
+    let call = |trace, id, input, more: &[(&str, Value)]| {
+        let own = [(MODEL, text("m")), (INPUT, Int(input)), (OUTPUT, Int(1))];
+        recorded("library", trace, id, [0, 1], &[&own[..], more].concat())
+    };
+    let cached = (CACHED, Int(100));
+    let anthropic = ("gen_ai.system", text("anthropic"));
+    let total = |tokens| ("gen_ai.usage.total_tokens", Int(tokens));
+    let of_api = ("gen_ai.usage.cache_read_input_tokens", Int(100));
+    let world = split(vec![
+        call(1, 2, 20, std::slice::from_ref(&cached)),
+        call(2, 2, 201, &[cached.clone(), total(302)]),
+        call(3, 2, 202, &[of_api.clone(), anthropic.clone()]),
+        // The first call shows how the second one is meant.
+        call(4, 2, 3, &[cached.clone(), anthropic.clone()]),
+        call(4, 3, 204, &[cached.clone(), anthropic.clone()]),
+        // These include the cache.
+        call(5, 2, 205, &[cached, anthropic.clone()]),
+        call(6, 2, 206, &[of_api, anthropic, total(207)]),
+    ]);
+    let inputs = ["120", "301", "302", "103", "304", "205", "206"];
+    check_everywhere(&world, &[("SELECT input_tokens FROM llm_calls", &inputs)]);
+}
+
+#[test]
+fn missing_counts_come_from_the_body_of_the_response() {
+    let call = |id, body: &str| {
+        with(
+            1,
+            id,
+            0,
+            &[(OPERATION, text("chat")), (MODEL, text("m")), ("output.value", text(body))],
+        )
+    };
+    let world = split(vec![
+        call(1, r#"{"usage": {"prompt_tokens": 9, "completion_tokens": 1}}"#),
+        call(
+            2,
+            r#"{"usage": {"input_tokens": 2, "cache_read_input_tokens": 10, "output_tokens": 2}}"#,
+        ),
+        call(
+            3,
+            r#"{"usage_metadata": {"prompt_token_count": 7, "candidates_token_count": 1, "thoughts_token_count": 2}}"#,
+        ),
+        call(4, r#"{"usage": {"prompt_tokens": 9, "compl"#),
+        Span { status: Some((2, String::new())), ..call(5, "") },
+    ]);
+    let statement =
+        "SELECT input_tokens, cached_tokens, output_tokens, lacks_counts FROM llm_calls";
+    let calls = ["9||1|false", "12|10|2|false", "7||3|false", "|||true", "|||false"];
+    check_everywhere(&world, &[(statement, &calls)]);
+}
+
+#[test]
 fn conditions_filter_calls_and_do_not_make_others() {
     let failed = |span| Span { status: Some((2, String::new())), ..span };
     let world = split(vec![

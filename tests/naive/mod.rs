@@ -11,6 +11,7 @@
 //! | `metrics` | the same for metrics queries |
 //! | `tables` | what SQL says of whole traces, against its definitions |
 //! | `examples`, `queues`, `llm_calls` | a few spans with their expected rows: links in the service graph; calls of language models |
+//! | `llm_messages` | generated conversations in the forms of all libraries, against what was said |
 //! | `pushdown` | random statements with and without the conditions and orders that scans take over |
 //! | `weights` | SQL over downsampled blocks |
 //! | `large_traces` | a job with too many spans to merge all its columns |
@@ -36,6 +37,7 @@ mod large_tenants;
 mod large_traces;
 mod listings;
 mod llm_calls;
+mod llm_messages;
 mod metrics;
 mod model;
 mod moving;

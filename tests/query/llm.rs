@@ -62,7 +62,8 @@ fn the_first_matching_price_gives_the_cost() {
         ("small-2", [million, half, half], json!(1.0 + 0.25 + 4.0)),
         ("large", [million, half, half], json!(4.0 + 8.0)),
         ("large", [half, None, None], json!(2.0)),
-        ("small-3", [half, million, None], json!(0.5)),
+        // The input cannot include the cached tokens, so they are added.
+        ("small-3", [half, million, None], json!(1.0 + 0.5)),
         ("large", [None, None, None], Value::Null),
         ("larger", [million, None, half], Value::Null),
     ];
@@ -152,6 +153,17 @@ fn a_wrong_price_is_named_at_the_start() {
 mod system {
     use super::*;
 
+    /// Checks the replies of the model. All services share one conversation id, and so their inputs.
+    fn check_messages(server: &Server, service: &str) {
+        let statement = format!(
+            "SELECT kind, tool_name FROM llm_messages WHERE resource.service.name = '{service}' \
+             AND is_output ORDER BY position"
+        );
+        let said = json!({ "kind": "text", "tool_name": null });
+        let replies = json!([{ "kind": "tool_call", "tool_name": "weather" }, said, said]);
+        assert_eq!(rows(server, "libraries", &statement), replies, "{service}");
+    }
+
     #[test]
     fn real_libraries_sum_to_the_tokens_that_the_model_has_reported() {
         let python = tools::python_with("llm.pip");
@@ -172,13 +184,13 @@ mod system {
             if matches!(service, "otel" | "otel_older" | "otel+openllmetry") {
                 expected["cached_tokens"] = Value::Null;
             }
-            // OpenInference records no model for the request that fails.
-            if service == "openinference" {
-                expected["calls"] = json!(expected["calls"].as_u64().unwrap() - 1);
-            }
             expected["service"] = json!(service);
             expected["in_session"] = expected["calls"].clone();
             assert_eq!(*row, expected);
+            // Only this library sends its messages as logs, which are not exported here.
+            if service != "otel_older" {
+                check_messages(&server, service);
+            }
         }
     }
 }

@@ -171,7 +171,7 @@ def what_a_tool_asks_first(connection):
     assert {"catalog_name": "skein", "db_schema_name": TENANT} in schemas and len(schemas) == 3, schemas
     assert [row["table_type"] for row in connection.metadata(text("table_type"), "CommandGetTableTypes")] == ["TABLE", "VIEW"]
     tables = connection.metadata(TABLES, "CommandGetTables", "skein", TENANT, "%", ["TABLE", "VIEW"])
-    assert {row["table_name"]: row["table_type"] for row in tables} == {"events": "TABLE", "links": "TABLE", "llm_calls": "TABLE", "services": "VIEW", "spans": "TABLE", "traces": "TABLE", "whole_spans": "TABLE"}
+    assert {row["table_name"]: row["table_type"] for row in tables} == {"events": "TABLE", "links": "TABLE", "llm_calls": "TABLE", "llm_messages": "TABLE", "services": "VIEW", "spans": "TABLE", "traces": "TABLE", "whole_spans": "TABLE"}
     # Tools escape what is a pattern by chance.
     [spans] = connection.metadata([*TABLES, ("table_schema", pa.binary())], "CommandGetTables", "skein", TENANT.replace("_", "\\_"), "spans", None, True)
     columns = {field.name: field.type for field in pa.ipc.read_schema(pa.py_buffer(spans["table_schema"]))}

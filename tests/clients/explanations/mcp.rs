@@ -15,7 +15,12 @@ use crate::{
 const CHARS_MAX: usize = 5_000;
 
 /// Returns the text of a tool's answer or error.
-fn call(shop: &Shop, tenant: &str, tool: &str, arguments: Value) -> Result<String, String> {
+pub(super) fn call(
+    shop: &Shop,
+    tenant: &str,
+    tool: &str,
+    arguments: Value,
+) -> Result<String, String> {
     let params = json!({ "name": tool, "arguments": arguments });
     let message = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
     let headers = [("X-Scope-OrgID", tenant), ("Content-Type", "application/json")];

@@ -373,7 +373,7 @@ function TableList({ insert, run }: { insert: (text: string) => void; run: (stat
     const table = column.schema === "system" ? `system.${column.table}` : String(column.table);
     tables.set(table, [...(tables.get(table) ?? []), column]);
   }
-  const order = ["spans", "traces", "services", "events", "links", "llm_calls"];
+  const order = ["spans", "traces", "services", "events", "links", "llm_calls", "llm_messages"];
   const rank = (name: string) => (order.includes(name) ? order.indexOf(name) : order.length);
   return (
     <aside class="card things" aria-label="Tables and functions">
