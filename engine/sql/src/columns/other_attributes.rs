@@ -4,9 +4,10 @@
 //! type than its own. This column has all such values as a JSON object, so that `SELECT *` leaves none
 //! out. The keys are column names, and the values are written as in `whole_spans`.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
+use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use skein_base::{
     error::{Error, Result},
@@ -37,6 +38,9 @@ use super::{
 const REST_FIELD: u32 = 1;
 const SCOPE_FIELD: u32 = 3;
 const LINK_FIELD: u32 = 4;
+
+/// Bounds the memory of [`Pairs`] if keys rarely repeat.
+const KNOWN_KEYS_MAX: usize = 16_384;
 
 /// Decides which attribute values of a table belong in the column.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -122,28 +126,47 @@ impl StoredValue<'_> {
 /// The attributes of one span, event, link, resource or scope. The buffers are reused for each.
 #[derive(Default)]
 struct Pairs<'a> {
-    pairs: Vec<(Cow<'a, str>, StoredValue<'a>)>,
-    column_name: String,
+    pairs: Vec<(&'a [u8], StoredValue<'a>)>,
+    known_keys: HashMap<&'a [u8], KnownKey>,
+}
+
+/// What all values of an attribute key have in common.
+struct KnownKey {
+    column: Option<ColumnType>,
+    /// The JSON before the value: a comma, the column name and a colon.
+    member_start: String,
+}
+
+impl KnownKey {
+    fn new(table: &OtherAttributes, prefix: &str, key: &[u8]) -> Self {
+        let name = [prefix, &utf8(key)].concat();
+        let mut member_start = String::with_capacity(name.len() + 4);
+        member_start.push(',');
+        json::string(&name, &mut member_start);
+        member_start.push(':');
+        Self { column: table.columns.get(&name).copied(), member_start }
+    }
 }
 
 impl<'a> Pairs<'a> {
     fn add_encoded(&mut self, message: &'a [u8], field: u32) {
         let pairs = wire::key_values(message, field);
-        self.pairs.extend(pairs.map(|pair| (utf8(pair.key), StoredValue::Encoded(pair.value))));
+        self.pairs.extend(pairs.map(|pair| (pair.key, StoredValue::Encoded(pair.value))));
     }
 
     /// Writes the pairs that no column of `table` holds as JSON members, each after a comma. They are
     /// sorted, so that their order does not depend on the layout of a block. Leaves no pair behind.
+    /// All calls must have the same `table` and `prefix`.
     fn write(&mut self, table: &OtherAttributes, prefix: &str, out: &mut String) {
-        self.pairs.sort_by(|one, other| one.0.cmp(&other.0));
+        self.pairs.sort_by(|one, other| one.0.cmp(other.0));
+        if self.known_keys.len() > KNOWN_KEYS_MAX {
+            self.known_keys.clear();
+        }
         for (key, value) in self.pairs.drain(..) {
-            self.column_name.clear();
-            self.column_name.extend([prefix, &key]);
-            let column = table.columns.get(&self.column_name);
-            if !column.is_some_and(|column| column.holds_stored(&value)) {
-                out.push(',');
-                json::string(&self.column_name, out);
-                out.push(':');
+            let known =
+                self.known_keys.entry(key).or_insert_with(|| KnownKey::new(table, prefix, key));
+            if !known.column.is_some_and(|column| column.holds_stored(&value)) {
+                out.push_str(&known.member_start);
                 value.write(out);
             }
         }
@@ -268,7 +291,7 @@ impl OtherAttributes {
             }
             for (key, values) in &stored.columns {
                 let value = value_at(values, row).map(StoredValue::Decoded);
-                pairs.pairs.extend(value.map(|value| (Cow::Borrowed(*key), value)));
+                pairs.pairs.extend(value.map(|value| (key.as_bytes(), value)));
             }
             if let Some(encoded) = stored.encoded.as_ref().filter(|encoded| encoded.is_valid(row)) {
                 pairs.add_encoded(encoded.value(row), stored.field);
