@@ -53,9 +53,10 @@ fn parse(text: &str) -> Result<Value> {
 /// The lists of an overrides file add up, as they do in the server.
 fn of_document(document: &Value, tenant: &str) -> Result<Vec<Definition>> {
     let mut lists = vec![document, &document["rules"], &document["ingestion"]["rules"]];
-    lists.extend(
-        ["defaults", "*", tenant].map(|it| &document["overrides"][it]["ingestion"]["rules"]),
-    );
+    for entry in ["defaults", "*", tenant].map(|name| &document["overrides"][name]) {
+        let profile = entry.get("profile").map(|name| &document["profiles"][name]);
+        lists.push(&profile.unwrap_or(entry)["ingestion"]["rules"]);
+    }
     let mut rules: Vec<Definition> = Vec::new();
     for list in lists.into_iter().filter(|list| list.is_sequence()) {
         let more = ingestion_rules::definitions(list.clone()).map_err(Error::invalid)?;
