@@ -97,7 +97,7 @@ impl BucketCheck {
     /// Returns None if the process has no bucket, or only reads it.
     pub(super) fn start(settings: &Settings, store: Arc<dyn ObjectStore>) -> Option<Self> {
         (settings.storage.trace.store.backend != Backend::Local && is_writer(settings))
-            .then(|| Self(tokio::spawn(async move { probe(&*store).await })))
+            .then(|| Self(tokio::spawn(probe(store))))
     }
 
     /// Warns of a refusal. Call this once the bucket was listed: with wrong credentials, advice about
@@ -115,7 +115,8 @@ impl BucketCheck {
     }
 }
 
-async fn probe(store: &dyn ObjectStore) -> Result<()> {
+/// Returns after the write. Waiting for the delete too would make the start a round trip longer.
+async fn probe(store: Arc<dyn ObjectStore>) -> Result<()> {
     let path = object_store::path::Path::from(CATALOG_FOLDER).join(PROBE_NAME);
     store.put(&path, PutPayload::new()).await.map_err(|error| {
         Error::from(error).context(format!(
@@ -123,12 +124,18 @@ async fn probe(store: &dyn ObjectStore) -> Result<()> {
              or indexed; allow writes (s3:PutObject on S3) to the tenant prefixes and {CATALOG_FOLDER}/"
         ))
     })?;
-    match store.delete(&path).await {
-        // Another process that starts may have deleted it.
-        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-        Err(error) => Err(Error::from(error).context(
-            "failed to delete from the bucket, so retention cannot remove blocks; allow deletes \
-             (s3:DeleteObject on S3)",
-        )),
-    }
+    tokio::spawn(async move {
+        match store.delete(&path).await {
+            // Another process that starts may have deleted it.
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => {
+                let error = Error::from(error).context(
+                    "failed to delete from the bucket, so retention cannot remove blocks; allow \
+                     deletes (s3:DeleteObject on S3)",
+                );
+                tracing::warn!("{error}");
+            }
+        }
+    });
+    Ok(())
 }
