@@ -17,6 +17,7 @@ use arrow::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use hashbrown::HashSet;
+use parking_lot::Mutex;
 use skein_base::{error::Result, memory::Pool, stop, time::Window};
 use skein_blocks::{native::index::RowGroup, open_block::OpenBlock};
 use skein_catalog::hidden::HiddenTraces;
@@ -38,10 +39,10 @@ use skein_spans::{
     columns::AttributeType,
     gather::note_keys,
     read::{Texts, Typed},
-    schema::{Column, EventColumn, NestedScope},
+    schema::{Column, EventColumn, NestedScope, SpanSchema},
     value::{Value, value_of_any},
 };
-use skein_summary::names::{EVENT, INSTRUMENTATION, LINK, RESOURCE, SPAN, visit_names};
+use skein_summary::names::{EVENT, Entry, INSTRUMENTATION, LINK, RESOURCE, SPAN, visit_names};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Static};
 
 use super::found::{Found, Origin};
@@ -73,8 +74,8 @@ pub struct Lookup<'a> {
 
 impl Lookup<'_> {
     /// Adds the names or values of `sources` to `found`, until it [has enough](Found::has_read_enough).
-    /// Cost: names with a filter read which rows have each attribute, in row groups with a match. Errors:
-    /// those of the sources, `Exhausted`.
+    /// Cost: names with a filter read which rows have each attribute that is not found yet, in row groups
+    /// with a match. Errors: those of the sources, `Exhausted`.
     pub async fn read(
         &self,
         sources: &[SourceRef],
@@ -98,6 +99,7 @@ impl Lookup<'_> {
         // Usually all row groups must be read, since each may have further names or values. So begin
         // with as many at the same time as possible.
         let depth = depth_for(&unread, 1, || usize::MAX);
+        let known = Arc::new(KnownColumns::default());
         let read = Arc::new(ReadGroup {
             sources: unread,
             hidden,
@@ -105,6 +107,7 @@ impl Lookup<'_> {
             filter: self.filter.map(filter_terms),
             window,
             pool: self.pool.clone(),
+            known: known.clone(),
         });
         let reading = move |unit: ScanUnit| {
             let read = read.clone();
@@ -121,9 +124,10 @@ impl Lookup<'_> {
                 (Read::Rows(frame, rows, _), Some(field)) => {
                     note_values(found, field, &frame, &rows)?
                 }
-                (Read::Rows(frame, rows, keys), None) => {
-                    keys.into_iter().for_each(|key| found.add((EVENT, key)));
-                    note_names(found, &frame, &rows)?
+                (Read::Rows(frame, rows, names), None) => {
+                    names.into_iter().for_each(|name| found.add(name));
+                    note_names(found, &frame, &rows)?;
+                    known.add_found(found, frame.source().schema());
                 }
                 (Read::Texts(texts), _) => {
                     texts.iter().flatten().for_each(|it| found.note_text(it, 1))
@@ -171,12 +175,50 @@ struct ReadGroup {
     filter: Option<FilterTerms>,
     window: Option<Window>,
     pool: Pool,
+    known: Arc<KnownColumns>,
+}
+
+/// The names that are already found, among those that have a column.
+#[derive(Default)]
+struct KnownColumns(Mutex<HashSet<Entry>>);
+
+impl KnownColumns {
+    fn add_found(&self, found: &Found, schema: &SpanSchema) {
+        let of_spans = schema.attributes.iter().map(|it| (SPAN, it.column.key.to_string()));
+        let of_events = schema.event_attributes.iter().map(|it| (EVENT, it.column.key.to_string()));
+        let names = Vec::from_iter(of_spans.chain(of_events).filter(|name| found.contains(name)));
+        self.0.lock().extend(names);
+    }
+
+    /// Removes the columns of known names from `needs`, and returns these names.
+    fn take_from(&self, needs: &mut ColumnNeeds, schema: &SpanSchema) -> Vec<Entry> {
+        let known = self.0.lock();
+        let mut names = Vec::new();
+        let mut take = |name: Entry| {
+            let is_known = known.contains(&name);
+            names.extend(is_known.then_some(name));
+            is_known
+        };
+        needs.columns.retain(|&column| match column {
+            Column::Presence(at) => {
+                !take((SPAN, schema.attributes[at as usize].column.key.to_string()))
+            }
+            _ => true,
+        });
+        needs.events.retain(|&part| match part {
+            EventColumn::Attribute(at) => {
+                !take((EVENT, schema.event_attributes[at as usize].column.key.to_string()))
+            }
+            _ => true,
+        });
+        names
+    }
 }
 
 /// The part of a row group that has its names or values.
 enum Read {
-    /// The columns, the rows that count, and the keys of their event attributes that were not loaded.
-    Rows(Box<Frame>, BooleanBuffer, Vec<String>),
+    /// The columns, the rows that count, and the names whose columns were not loaded.
+    Rows(Box<Frame>, BooleanBuffer, Vec<Entry>),
     /// All values, from a dictionary.
     Texts(StringArray),
     Nothing,
@@ -213,6 +255,8 @@ impl ReadGroup {
             metrics.row_group(source.row_groups()[unit.group].rows.into());
             return Ok((Read::Texts(texts), metrics.snapshot()));
         }
+        // Known names count as seen again, so that a cut list prefers them to rare ones.
+        let mut names = self.known.take_from(&mut needs, source.schema());
         let mut expected = needs.clone();
         let large = match self.field {
             None => take_large_events(&mut needs, &source, unit.group),
@@ -237,16 +281,15 @@ impl ReadGroup {
             frame = Frame::new(frame.source().clone(), unit.group, Some(selection), &self.pool);
             rows = BooleanBuffer::new_set(frame.len());
         }
-        let mut keys = Vec::new();
         for name in large {
             let field = FieldRef::Attribute { scope: AttributeScope::Event, name: name.clone() };
             let exists =
                 FilterTerms::as_written(FieldExpr::Exists(Box::new(FieldExpr::Field(field))));
             let found = filter_rows(&exists, &mut frame, unit.group, &rows, &metrics).await?;
-            keys.extend((found.count_set_bits() > 0).then_some(name));
+            names.extend((found.count_set_bits() > 0).then_some((EVENT, name)));
         }
         frame.load_rows(&needs, &rows, &metrics).await?;
-        Ok((Read::Rows(Box::new(frame), rows, keys), metrics.snapshot()))
+        Ok((Read::Rows(Box::new(frame), rows, names), metrics.snapshot()))
     }
 }
 
