@@ -1,7 +1,11 @@
 //! Reads the [buckets of rare attributes](skein_spans::rest_by_key): for single keys, and for the rows
 //! that the rest column omits.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::Range,
+    sync::Arc,
+};
 
 use arrow::{
     array::{Array, ArrayRef, BinaryArray, UInt32Array},
@@ -38,22 +42,29 @@ impl BlockReader {
         let numbers: BTreeSet<usize> = present.map(|&hash| bucket_of(hash, all)).collect();
         let buckets =
             self.read_binary(group, Column::RestByKey, &numbers, held, &mut bytes).await?;
-        let mut entries = Vec::new();
+        let mut entries: HashMap<u64, Vec<KeyEntry<'_>>> =
+            hashes.iter().map(|&hash| (hash, Vec::new())).collect();
         for bucket in buckets.iter().flatten() {
-            let own = KeyEntry::all_of(bucket).map_err(|error| self.undecodable(error))?;
-            entries.extend(own.into_iter().map(|entry| (key_hash(entry.key), entry)));
+            for entry in KeyEntry::all_of(bucket).map_err(|error| self.undecodable(error))? {
+                if let Some(own) = entries.get_mut(&key_hash(entry.key)) {
+                    own.push(entry);
+                }
+            }
         }
+        let places = Places::of(rows, all);
         let mut arrays = Vec::new();
         for hash in hashes {
             let mut builder = RestBuilder::default();
-            let own: Vec<&KeyEntry<'_>> =
-                entries.iter().filter(|it| it.0 == hash).map(|it| &it.1).collect();
-            for entry in own {
+            let mut add = |row: usize, key: &[u8], value: &[u8]| {
+                if let Some(place) = places.of_row(row) {
+                    builder.add(place, key, value);
+                }
+            };
+            for entry in entries.get(&hash).into_iter().flatten() {
                 if entry.has_values() {
-                    entry
-                        .rows()
-                        .zip(entry.values())
-                        .for_each(|(row, value)| builder.add(row, entry.key, value));
+                    for (row, value) in entry.rows().zip(entry.values()) {
+                        add(row, entry.key, value);
+                    }
                     continue;
                 }
                 let wanted: BTreeSet<usize> =
@@ -63,11 +74,11 @@ impl BlockReader {
                     for pair in
                         key_values(message.unwrap_or_default(), 1).filter(|it| it.key == entry.key)
                     {
-                        builder.add(row, pair.key, pair.value.unwrap_or_default());
+                        add(row, pair.key, pair.value.unwrap_or_default());
                     }
                 }
             }
-            let array = only_rows(builder.finish(all)?, rows)?;
+            let array = builder.finish(places.count)?;
             arrays.push((Arc::new(self.schema().field(Column::RestOf(hash), &[])), array));
         }
         Ok((arrays, bytes))
@@ -107,6 +118,42 @@ impl BlockReader {
         let field = self.schema().field(column, &[]);
         let missing = || Error::data(format!("column {} is missing", field.name()));
         binary_opt(&batch, field.name())?.cloned().ok_or_else(missing)
+    }
+}
+
+/// The places that the rows of a row group have in an array of the chosen rows.
+struct Places<'a> {
+    /// None if each row keeps its place.
+    ranges: Option<&'a [Range<usize>]>,
+    /// The place of the first row of each range.
+    starts: Vec<usize>,
+    /// The length of the array.
+    count: usize,
+    /// The rows of the row group.
+    all: usize,
+}
+
+impl<'a> Places<'a> {
+    fn of(rows: Rows<'a>, all: usize) -> Self {
+        let Rows::Only(ranges) = rows else {
+            return Self { ranges: None, starts: Vec::new(), count: all, all };
+        };
+        let mut starts = Vec::with_capacity(ranges.len());
+        let mut count = 0;
+        for range in ranges {
+            starts.push(count);
+            count += range.len();
+        }
+        Self { ranges: Some(ranges), starts, count, all }
+    }
+
+    /// Returns None for a row that is not chosen. A damaged row beyond the row group gets a place
+    /// beyond the array, which the builder refuses.
+    fn of_row(&self, row: usize) -> Option<usize> {
+        let Some(ranges) = self.ranges.filter(|_| row < self.all) else { return Some(row) };
+        let at = ranges.partition_point(|range| range.end <= row);
+        let offset = row.checked_sub(ranges.get(at)?.start)?;
+        Some(self.starts[at] + offset)
     }
 }
 
