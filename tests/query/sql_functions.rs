@@ -96,3 +96,28 @@ mod soak {
         assert!(failures.is_empty(), "{failures:#?}");
     }
 }
+
+#[test]
+fn ilike_in_columns_and_aggregates_agrees_with_a_computed_pattern() {
+    let server = Server::start(json!({}));
+    let texts = r"(VALUES ('Größe 5%'), ('GRÖSSE'), ('a_b'), ('A\B'), (''), (NULL)) AS t(plain)";
+    for text in ["plain", "arrow_cast(plain, 'Dictionary(Int32, Utf8)')"] {
+        for pattern in ["%RÖ%", "grö_e%", r"%5\%", r"A\_B", "a_b", "%", "", "%.%"] {
+            let ask = |pattern: &str| {
+                let columns = format!(
+                    "SELECT {text} ILIKE {pattern} AS yes, {text} NOT ILIKE {pattern} AS no \
+                     FROM {texts} ORDER BY plain"
+                );
+                let groups = format!(
+                    "SELECT {text} ILIKE {pattern} AS yes, count(*) AS n, \
+                     bool_or(upper(plain) ILIKE {pattern}) AS some FROM {texts} GROUP BY 1 ORDER BY 1"
+                );
+                [rows(&server, &columns), rows(&server, &groups)]
+            };
+            let computed = format!("concat('{pattern}', left(plain, 0))");
+            assert_eq!(ask(&format!("'{pattern}'")), ask(&computed), "{text} {pattern}");
+        }
+    }
+    let plan = rows(&server, &format!("EXPLAIN SELECT bool_or(plain ILIKE '%b%') FROM {texts}"));
+    assert!(json!(plan).to_string().contains("matches_pattern"), "{plan:?}");
+}

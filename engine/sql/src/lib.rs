@@ -49,6 +49,7 @@
 //! | `percentiles` | faster `approx_percentile_cont()` with `GROUP BY` |
 //! | `top_per_group` | fewer rows to sort for the top N of each group |
 //! | `utc` | faster `date_trunc()` for times in UTC |
+//! | `ilike` | faster `ILIKE` outside conditions |
 //! | `parts` | answers that can be read over several streams |
 //! | `undivided` | statements that run in one process, also on a cluster |
 //! | `running` | running a statement on the query threads |
@@ -90,6 +91,7 @@ pub mod functions;
 pub mod grouping;
 pub mod groups;
 pub mod guards;
+mod ilike;
 mod intake_rows;
 mod limits;
 mod link_forecast;

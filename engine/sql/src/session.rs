@@ -56,6 +56,7 @@ use super::{
     error::{missing_field, sql_error},
     functions::calls_as_columns,
     guards::guarded,
+    ilike,
     limits::{SentTotals, SqlLimits, reserve_large_rows},
     names,
     parameters::with_values,
@@ -696,6 +697,7 @@ impl SqlStatement {
             Some(_) => rollups::use_rollup_tables(plan).map_err(sql_error)?,
             None => plan,
         };
+        let plan = ilike::compile_once(plan).map_err(sql_error)?;
         let plan = dialect::with_nullable_scalars(plan).map_err(sql_error)?;
         stop::check()?;
         let (wanted, pool) = (state.config().target_partitions(), &self.parts.runtime.memory_pool);

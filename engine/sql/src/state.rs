@@ -20,7 +20,7 @@ use super::{
     functions,
     grouping::GroupByCodes,
     guards::FewBestGroups,
-    patterns,
+    ilike, patterns,
     per_trace::PerTrace,
     percentiles, planning,
     sandbox::{FunctionMemory, checked_operand, reserve_in, sandbox_functions},
@@ -123,6 +123,7 @@ pub fn with_statement_functions(builder: SessionStateBuilder, pool: Pool) -> Ses
     let memory = Arc::new(OnceLock::from(pool));
     let mut builder = sandbox_functions(with_own_functions(builder), &memory);
     builder.scalar_functions().get_or_insert_default().push(Arc::new(checked_operand(&memory)));
+    builder.scalar_functions().get_or_insert_default().push(ilike::function());
     builder.window_functions().get_or_insert_default().push(Arc::new(edge_function()));
     builder
 }

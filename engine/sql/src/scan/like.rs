@@ -80,7 +80,7 @@ impl Like {
 }
 
 /// Translates the pattern `like`, with `any_one` in the place of `_`.
-fn pattern_of(like: &str, any_one: &str) -> String {
+pub(crate) fn pattern_of(like: &str, any_one: &str) -> String {
     let mut pattern = String::new();
     let mut characters = like.chars();
     while let Some(character) = characters.next() {

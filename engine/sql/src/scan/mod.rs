@@ -56,7 +56,7 @@ use skein_source::{
 use skein_spans::{TraceId, schema::Column};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Pipeline};
 
-pub(super) use self::{best_rows::KeepBestRows, conditions::is_fit};
+pub(super) use self::{best_rows::KeepBestRows, conditions::is_fit, like::pattern_of};
 pub use self::{
     best_rows::{BestOrder, BestRows},
     conditions::Condition,
