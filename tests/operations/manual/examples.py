@@ -28,6 +28,7 @@ EXEMPT = {
     "guides/authentication.md#Rotate a key": "runs in tests/system/deploy/runbook.rs",
     "guides/backup.md": "runs in tests/system/deploy/runbook.rs",
     "guides/flight.md#Live tail": "never ends",
+    "guides/llm-costs.md#Instrument the agent": "needs PyPI and a model",
     "guides/migrate-kubernetes.md": "tests/system/deploy/kubernetes.rs follows its steps",
     "guides/retention.md": "runs in tests/storage/retention.rs",
     "guides/sql-clients.md#Grafana and Superset": "needs Grafana's macros",
