@@ -59,10 +59,7 @@ impl Payload {
             Self::Otlp(request) | Self::Checked { request, .. } => {
                 without_later_spans(request, latest_unix_nano)
             }
-            Self::Table { .. } => {
-                let request = ExportTraceServiceRequest { resource_spans: self.messages()? };
-                without_later_spans(&request.encode_to_vec(), latest_unix_nano)
-            }
+            Self::Table { .. } => without_later_spans(&self.encoded()?, latest_unix_nano),
             Self::Logs { .. } => return Ok(0),
         };
         // A malformed request stays as it is, and the check reports its fault.
@@ -76,8 +73,11 @@ impl Payload {
         if !matches!(self, Self::Table { .. }) {
             return Ok(self);
         }
-        let request = ExportTraceServiceRequest { resource_spans: self.messages()? };
-        Ok(Self::Otlp(request.encode_to_vec().into()))
+        Ok(Self::Otlp(self.encoded()?.into()))
+    }
+
+    fn encoded(&self) -> Result<Vec<u8>> {
+        Ok(ExportTraceServiceRequest { resource_spans: self.messages()? }.encode_to_vec())
     }
 
     /// Returns the spans as a query would. Unlike `prost`, this accepts all that the check does, such as
