@@ -569,6 +569,8 @@ impl Manifest {
                 counted = counted.with(&self.serials_in_old_counts(segment));
             }
         }
+        // The last condition finds tables whose origin is gone. Both sets of a segment have the same origins,
+        // and converted tables lie in their origin, so the tables by attributes decide it for both.
         let is_unaccounted = |it: &&Arc<IndexSegment>| {
             !it.downsampled.without(&downsampled).is_empty()
                 || it.has_gaps && it.serials.is_empty()

@@ -272,13 +272,13 @@ fn blocks_from_before_and_after_the_first_rule_are_counted_alike() {
 }
 
 #[test]
-fn counts_by_name_stay_exact_for_a_service_beyond_the_cardinality_budget() {
+fn counts_by_name_stay_exact_for_too_many_and_too_long_names() {
     wait(async {
         let rules = keeping(2 * DAY, &[("{ }", 6 * DAY, 0.5), ("{ }", 40 * DAY, 0.1)]);
         let tables = TableLimits { service_keys_max: 8, ..TableLimits::ALWAYS };
         let world = Compactors { tables, ..Compactors::new(rules) };
         let span = |trace: u128| {
-            let name = format!("GET /{}", trace % 50);
+            let name = format!("GET /{}", "x".repeat(trace as usize % 50 * 20));
             otlp::span(trace.to_be_bytes(), 1, 0, &name, start_of(trace % 7), 1_000)
         };
         world.write(&[otlp::request("shop", (1..=200).map(span).collect())]).await;

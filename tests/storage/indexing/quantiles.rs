@@ -169,7 +169,9 @@ fn quantiles_match_exact_percentiles_in_every_storage_state() {
 
             let mut traces: usize = samples.values().map(Vec::len).sum();
             assert_eq!(process.pass(2 * DAY).await, 0);
-            assert!(compare("merged", &world.engine().await).await == 0 || is_small);
+            let scanned = compare("merged", &world.engine().await).await;
+            // A small tenant has no table of the listed attribute, but durations need no scan.
+            assert_eq!(scanned > 0, is_small);
             assert_eq!(ask(&world.engine().await, "duration").await.1.row_groups, 0);
             for (state, time) in [("downsampled", 3 * DAY), ("downsampled again", 5 * DAY)] {
                 assert_eq!(process.pass(time).await, 0);

@@ -42,7 +42,8 @@ impl IndexSegment {
 
     /// Records that a downsampling job has dropped the blocks `serials`.
     pub fn record_downsampling(&mut self, serials: &Ranges, has_gaps: bool) {
-        // The job has counted the discarded spans itself, so an old rollup must not be converted.
+        // The job has counted the discarded spans itself, so an old rollup must not be converted. It has
+        // no old counts: a job that changes such a segment is refused.
         self.rollup = None;
         self.downsampled = self.downsampled.with(serials);
         self.has_gaps |= has_gaps;

@@ -385,6 +385,13 @@ impl Erasure {
         }));
         let corrupt = self.corrupt.iter();
         found.extend(corrupt.map(|(id, reason)| unreadable_block(*id, reason)));
+        if view.manifest.as_ref().is_some_and(|manifest| manifest.has_old_counts()) {
+            let reason =
+                attempts.lasting_error(Kind::SegmentMerge).unwrap_or("this is in progress");
+            found.push(format!(
+                "the rollups of an earlier version must be converted first: {reason}"
+            ));
+        }
         let jobs = [(Kind::Purge, is_clean), (Kind::Clean, is_clean)].into_iter();
         for (kind, is_done) in jobs.chain([(Kind::Index, is_indexed), (Kind::Rewrite, is_indexed)])
         {

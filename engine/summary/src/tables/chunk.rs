@@ -21,7 +21,7 @@ use crate::{
     stored_value::{read_value, write_value},
 };
 
-/// A longer value is dropped.
+/// A longer value is dropped, except in the tables of discarded spans by names.
 pub(super) const VALUE_BYTES_MAX: usize = 512;
 
 /// A dimension with its value.
@@ -34,9 +34,18 @@ pub(super) struct Label {
 
 impl Label {
     pub(super) fn new(dimension: &Arc<str>, value: &Value) -> Self {
+        Self::within(VALUE_BYTES_MAX, dimension, value)
+    }
+
+    /// Works like [`new`](Self::new), but keeps a value of any length.
+    pub(super) fn whole(dimension: &Arc<str>, value: &Value) -> Self {
+        Self::within(usize::MAX, dimension, value)
+    }
+
+    fn within(bytes_max: usize, dimension: &Arc<str>, value: &Value) -> Self {
         let mut bytes = Vec::with_capacity(value.text_bytes() + 16);
         write_value(&mut bytes, value);
-        if bytes.len() > VALUE_BYTES_MAX {
+        if bytes.len() > bytes_max {
             bytes.clear();
         }
         Self { dimension: dimension.clone(), value: bytes.into() }
@@ -58,9 +67,16 @@ pub(super) struct Labels {
     pub(super) list: Vec<Label>,
     numbers: HashMap<Label, u32>,
     pub(super) memory_bytes: usize,
+    /// True if values are not dropped for their length.
+    pub(super) keeps_long_values: bool,
 }
 
 impl Labels {
+    pub(super) fn number_of_value(&mut self, dimension: &Arc<str>, value: &Value) -> u32 {
+        let label = if self.keeps_long_values { Label::whole } else { Label::new };
+        self.number_of(&label(dimension, value))
+    }
+
     pub(super) fn number_of(&mut self, label: &Label) -> u32 {
         if let Some(&number) = self.numbers.get(label) {
             return number;

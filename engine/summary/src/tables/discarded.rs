@@ -83,6 +83,9 @@ impl DiscardedBuilder {
     /// columns of [`table_needs`](super::table_needs). Errors: `Data`, `Internal`.
     pub fn add_frame(&mut self, frame: &Frame, rows: &BooleanBuffer) -> Result<()> {
         let mut spans = Extraction::new(frame, rows)?;
+        if self.by == DiscardedBy::Names {
+            spans.keep_long_values();
+        }
         for (table, set) in minute_tables(self.by, &self.attributes) {
             if let Some(chunk) = spans.rows(set, TABLES[table].slot_seconds, &self.attributes)? {
                 self.add(table, chunk)?;
@@ -168,7 +171,7 @@ fn apply_mask(mask: &Mask, by: DiscardedBy, label: &mut Label) -> Result<()> {
         texts.iter().find_map(|(kind, text)| mask(key, if *kind == "string" { text } else { "" }));
     match masked {
         Some(name) if is_name && by == DiscardedBy::Names => {
-            *label = Label::new(&label.dimension, &Value::from(name.as_str()));
+            *label = Label::whole(&label.dimension, &Value::from(name.as_str()));
         }
         Some(_) => *label = Label::dropped(&label.dimension),
         None => {}

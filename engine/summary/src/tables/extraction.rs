@@ -25,7 +25,7 @@ use skein_traceql::{AttributeScope, CompareOp, FieldRef, Intrinsic};
 
 use super::{
     SECOND_NANOS,
-    chunk::{Chunk, Label, Labels, Row},
+    chunk::{Chunk, Labels, Row},
     classes::{band_of, class_of},
     layout::{DimensionSet, KIND, NAME, OPERATION_KEYS, PARENT, RESOURCE, SPAN, STATUS},
     second_of,
@@ -195,6 +195,11 @@ impl<'a> Extraction<'a> {
             labels: Labels::default(),
             resource_labels: HashMap::new(),
         })
+    }
+
+    /// Makes [`rows`](Self::rows) keep values of any length.
+    pub(super) fn keep_long_values(&mut self) {
+        self.labels.keeps_long_values = true;
     }
 
     pub(super) fn len(&self) -> usize {
@@ -436,7 +441,7 @@ pub(super) fn code_of(codes: &Int32Array, row: usize, last: i32) -> i8 {
 fn number_of(labels: &mut Labels, dimension: &Arc<str>, value: &Value) -> u32 {
     match value {
         Value::Nil => NO_LABEL,
-        value => labels.number_of(&Label::new(dimension, value)),
+        value => labels.number_of_value(dimension, value),
     }
 }
 
@@ -449,7 +454,10 @@ mod tests {
     use skein_testkit::random::Random;
 
     use super::*;
-    use crate::random_blocks::{KEYS, frames_of, random_block};
+    use crate::{
+        random_blocks::{KEYS, frames_of, random_block},
+        tables::chunk::Label,
+    };
 
     /// Spans by their minute, and by the labels of their name and their attributes.
     type Counts = BTreeMap<(u64, BTreeSet<Label>), u64>;

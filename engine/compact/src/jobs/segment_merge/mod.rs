@@ -194,6 +194,7 @@ pub(super) async fn run(
         cleaned: cleaning.results(),
     }));
     Outcome { id: job.id, epoch: manifest.epoch, change }.write(out).await?;
+    // Only a finished segment can be read. The scheduler ignores the report of a job that has failed.
     if let Some(converted) = converted {
         converted.verify(TableReader { segments: &segments, tenant, segment: &segment }).await?;
     }

@@ -193,7 +193,7 @@ impl DiscardedCounts {
         for values in &self.keys {
             let present = dimensions.iter().zip(values).filter(|it| !matches!(it.1, Value::Nil));
             keys.push(
-                present.map(|(name, value)| labels.number_of(&Label::new(name, value))).collect(),
+                present.map(|(name, value)| labels.number_of(&Label::whole(name, value))).collect(),
             );
         }
         let minutes: Ranges = self.rows.iter().map(|row| row.second..row.second + 60).collect();
