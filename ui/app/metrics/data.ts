@@ -85,9 +85,12 @@ export function read({ series: sent = [], status, message }: Sent, by: string[] 
     }
     const absent = by.filter((field) => !own.some(({ key }) => key === field));
     const whole: KeyValue[] = [...own, ...absent.map((key) => ({ key }))];
+    // The API leaves out the labels that are nil. If that would be all, the first has the text "nil".
+    const given = whole.filter(({ key }) => by.includes(key));
+    const isNil = given.every(({ key, value }) => !value || (key === by[0] && value.stringValue === "nil"));
     all.set(key, {
       labels: whole.map(({ key, value }) => [key, labelText(value)]),
-      terms: whole.filter(({ key }) => by.includes(key)).map(termOf),
+      terms: given.map(({ key, value = null }): Term => [key, "=", isNil ? null : value]),
       name: "",
       values,
       exemplars: exemplars.flatMap(({ labels = [], value = 0, timestampMs }) => {
@@ -113,11 +116,6 @@ export function read({ series: sent = [], status, message }: Sent, by: string[] 
     warning: message,
     buckets: areBuckets ? series.map(bucketOf) : null,
   };
-}
-
-/** The API leaves out the labels that are nil. If that would be all, the first has the text "nil". */
-function termOf({ key, value }: KeyValue): Term {
-  return [key, "=", value && value.stringValue !== "nil" ? value : null];
 }
 
 function labelText(value: AnyValue | undefined): string {
