@@ -195,7 +195,7 @@ function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) 
       label="Series"
       columns={columns}
       rows={series}
-      keyOf={({ labels }) => JSON.stringify(labels)}
+      keyOf={({ labels, terms }) => JSON.stringify([labels, terms])}
       order="-mean"
       shown={SHOWN}
       near={(one) => mark(one ? (rank.get(one) ?? -1) : -1)}
