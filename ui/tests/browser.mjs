@@ -232,7 +232,7 @@ test("on call: the service page breaks requests down by operation, version and a
   await page.locator(".services").getByRole("link", { name: "billing" }).click();
   const figures = async (label, text) => (await cells(label, text)).filter((_, at) => [0, 1, 3, 5].includes(at));
   assert.deepEqual(await figures("Breakdown, table", "Charge"), ["Charge", "200", "25 %", "40 ms"]);
-  assert.deepEqual(await figures("Versions, table", /^2\.0/), ["2.0", "100", "50 %", "40 ms"]);
+  assert.deepEqual(await figures("Versions, table", /^2\.0/), ["2.0 newest", "100", "50 %", "40 ms"]);
   assert.deepEqual((await cells("Calls, table", "pg-1")).slice(0, 3), ["billing", "pg-1 database", "200"]);
   assert.equal(await page.locator(".timeplot").count(), 3);
   const groupBy = async (attribute) => {

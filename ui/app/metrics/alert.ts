@@ -3,7 +3,7 @@
 
 import { type Outline, rewrite } from "../ask/rewrite.ts";
 import { ARRIVAL_MS, type Range } from "../time.ts";
-import { type Answer, query as ask, type Series, withoutGaps } from "./data.ts";
+import { type Answer, query as ask, keyOf, type Series, withoutGaps } from "./data.ts";
 
 const SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600 };
 
@@ -62,8 +62,6 @@ export function slidingRanges({ from, to }: Range, alert: number, window: number
   });
   return ranges.filter(({ from, to }) => from < to);
 }
-
-const keyOf = ({ labels }: Series) => JSON.stringify(labels);
 
 /** Returns the series of the first answer, with the values of all answers. */
 export function merged(answers: Answer[]): Answer {

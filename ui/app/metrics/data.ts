@@ -29,6 +29,9 @@ export interface Series {
   exemplars: Exemplar[];
 }
 
+/** Tells series apart, also if their labels differ only in their types. */
+export const keyOf = ({ labels, terms }: Series) => JSON.stringify([labels, terms]);
+
 export interface Answer {
   /** The ends of the intervals in Unix milliseconds. */
   times: number[];

@@ -17,7 +17,7 @@ import { count, duration, type Range, stepOf } from "../time.ts";
 import { go, type Place, print } from "../url.ts";
 import { chartOf } from "./alert.ts";
 import { keysOf } from "./colours.ts";
-import { type Exemplar, mean, type Series, withoutGaps } from "./data.ts";
+import { type Exemplar, keyOf, mean, type Series, withoutGaps } from "./data.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
@@ -195,7 +195,7 @@ function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) 
       label="Series"
       columns={columns}
       rows={series}
-      keyOf={({ labels, terms }) => JSON.stringify([labels, terms])}
+      keyOf={keyOf}
       order="-mean"
       shown={SHOWN}
       near={(one) => mark(one ? (rank.get(one) ?? -1) : -1)}
