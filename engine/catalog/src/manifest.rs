@@ -302,9 +302,25 @@ pub struct DiscardedTables {
     pub directory: Section,
     /// The serials of the blocks that had these spans.
     pub serials: Ranges,
+    /// The [origins](crate::segment::IndexedBlock::origin) of these blocks. Earlier versions did not record them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub origins: Ranges,
     /// The [`Manifest::rollup_attributes`] with which they were counted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
+}
+
+impl DiscardedTables {
+    /// Returns its origins. If these are not recorded, its serials stand for them.
+    pub fn origins(&self) -> &Ranges {
+        if self.origins.is_empty() { &self.serials } else { &self.origins }
+    }
+
+    /// Returns true if none of its origins is among the [`intact`](Manifest::intact_origins) ones. Then queries
+    /// ignore it: its spans have come back, or the weights of the retained ones stand for them.
+    pub fn is_orphaned(&self, intact: &Ranges) -> bool {
+        !self.origins().meets(intact)
+    }
 }
 
 /// The call table of a segment.
@@ -549,41 +565,60 @@ impl Manifest {
         self.segments.iter().filter(|it| it.counts_downsampled() && !has_peer(it)).collect()
     }
 
-    /// Returns the Unix seconds in which the [`DiscardedTables`] and the retained spans may not add up to the
-    /// spans that were sent. Each downsampled block must be in such tables, and its origin must be intact.
-    /// The loss of a retained block costs only its own spans.
-    pub fn unaccounted_seconds(&self, by: DiscardedBy) -> Ranges {
-        let mut downsampled = Ranges::default();
-        let mut counted = Ranges::default();
+    /// Returns the serials of the origins whose discarded spans still count. An origin need not have been
+    /// downsampled itself: a purge may have moved its traces to another patch before.
+    pub fn intact_origins(&self) -> Ranges {
+        let mut intact = Ranges::default();
         for segment in self.segments.iter().filter(|it| !it.is_cut_origin()) {
-            downsampled = downsampled.with(&match segment.stage_nanos {
-                0 => segment.downsampled.without(&segment.uncounted),
-                _ => segment.downsampled.clone(),
+            intact = intact.with(&match segment.stage_nanos {
+                0 => segment.serials.without(&segment.uncounted),
+                // The loss of a retained block costs only its own spans.
+                _ => segment.serials.clone(),
             });
-            if let Some(tables) = segment.discarded_tables(by) {
+        }
+        intact
+    }
+
+    /// Returns the Unix seconds in which the [`DiscardedTables`] and the retained spans may not add up to the
+    /// spans that were sent, even without the [orphaned](DiscardedTables::is_orphaned) tables.
+    pub fn unaccounted_seconds(&self, by: DiscardedBy) -> Ranges {
+        let intact = self.intact_origins();
+        let mut counted = Ranges::default();
+        let mut later_stages = Ranges::default();
+        let mut lost_seconds = Ranges::default();
+        for segment in &self.segments {
+            let tables = segment.discarded_tables(by);
+            if let Some(tables) = tables {
                 counted = counted.with(&tables.serials);
             }
-        }
-        if by == DiscardedBy::Names {
-            for segment in self.segments.iter().filter(|it| it.has_old_counts()) {
+            if by == DiscardedBy::Names && segment.has_old_counts() {
                 counted = counted.with(&self.serials_in_old_counts(segment));
             }
+            if segment.stage_nanos > 0 {
+                later_stages = later_stages.with(&segment.downsampled);
+            }
+            let has_lost_origin = !segment.downsampled.without(&intact).is_empty();
+            if has_lost_origin || tables.is_some_and(|tables| tables.is_orphaned(&intact)) {
+                lost_seconds = lost_seconds.with(&segment.times);
+            }
         }
-        // The last condition finds tables whose origin is gone. Both sets of a segment have the same origins,
-        // and converted tables lie in their origin, so the tables by attributes decide it for both.
-        let is_unaccounted = |it: &&Arc<IndexSegment>| {
-            !it.downsampled.without(&downsampled).is_empty()
-                || it.has_gaps && it.serials.is_empty()
-                || !it.downsampled.without(&counted).is_empty()
-                || it
-                    .discarded_tables(DiscardedBy::Attributes)
-                    .is_some_and(|own| !own.serials.without(&downsampled).is_empty())
+        let is_unaccounted = |segment: &&Arc<IndexSegment>| {
+            let lacks_tables = !segment.downsampled.common(&intact).without(&counted).is_empty();
+            let is_remnant_with_gaps = segment.has_gaps && segment.serials.is_empty();
+            // The spans of a lost origin cannot be taken out of tables that have others too. An origin of a
+            // later stage may itself come from a lost one.
+            let is_mixed = |tables: &DiscardedTables| {
+                !tables.is_orphaned(&intact)
+                    && (!tables.origins().without(&intact).is_empty()
+                        || tables.origins().meets(&later_stages)
+                            && segment.times.meets(&lost_seconds))
+            };
+            lacks_tables
+                || is_remnant_with_gaps
+                || segment.discarded_tables(by).is_some_and(is_mixed)
         };
-        self.segments
-            .iter()
-            .filter(is_unaccounted)
-            .flat_map(|it| it.times.ranges().to_vec())
-            .collect()
+        let unaccounted = self.segments.iter().filter(is_unaccounted);
+        unaccounted.flat_map(|segment| segment.times.ranges().to_vec()).collect()
     }
 
     /// Returns the sums over all indexed blocks.

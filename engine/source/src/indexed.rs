@@ -67,6 +67,8 @@ pub struct IndexedPart {
     pub taken: BTreeMap<u64, Ranges>,
     /// The [`Manifest::unaccounted_seconds`], for each of [`DiscardedBy::ALL`].
     pub unaccounted: [Ranges; 2],
+    /// The [`Manifest::intact_origins`].
+    pub intact_origins: Ranges,
     /// The [`Manifest::expired_until_unix_nano`].
     pub expired_until_unix_nano: u64,
 }
@@ -137,6 +139,7 @@ impl IndexedPart {
             shard: (0, 1),
             taken,
             unaccounted: DiscardedBy::ALL.map(|by| manifest.unaccounted_seconds(by)),
+            intact_origins: manifest.intact_origins(),
             expired_until_unix_nano: manifest.expired_until_unix_nano,
         })
     }

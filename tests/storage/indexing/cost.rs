@@ -385,14 +385,15 @@ fn a_search_with_a_limit_opens_only_the_first_scan_batch() {
 fn names_and_counts_over_thirty_days_come_from_the_segments() {
     let History { store, blocks } = History::of_thirty_days();
     let spans = blocks.len() as u64 * (2 * TRACES + 1) - 1;
-    for (query, expected) in [
-        (Query::Values("resource.service.name"), 1),
-        (Query::Metrics("{ } | count_over_time() by (resource.service.name)"), spans),
+    // Names read only the blocks at the edges of the window. Counts also read the twelve small blocks of the
+    // current day and their patches, which have no tables yet.
+    for (query, expected, blocks_max) in [
+        (Query::Values("resource.service.name"), 1, 4),
+        (Query::Metrics("{ } | count_over_time() by (resource.service.name)"), spans, 24),
     ] {
         let cost = cost(store.clone(), query, ALL_DAYS);
         assert_eq!(cost.found, expected, "{query:?}");
-        // Only the hours at the edges of the window are read from blocks.
-        assert!(cost.blocks <= 4, "{query:?}: {cost:?}");
+        assert!(cost.blocks <= blocks_max && cost.query.requests <= 400, "{query:?}: {cost:?}");
     }
 }
 

@@ -39,6 +39,7 @@ impl DiscardedWriter<'_> {
         reads: &Arc<BlockReads>,
         rows: Vec<(Arc<BlockMeta>, Ranges)>,
         serials: Ranges,
+        origins: Ranges,
         attributes: &[String],
         tables: &mut Tables,
     ) -> Result<()> {
@@ -57,25 +58,32 @@ impl DiscardedWriter<'_> {
             self.out.drain().await?;
         }
         let [by_attributes, by_names] = *builders;
-        tables.discarded = Some(self.finish(by_attributes, serials.clone()).await?);
-        tables.discarded_names = Some(self.finish(by_names, serials).await?);
+        tables.discarded =
+            Some(self.finish(by_attributes, serials.clone(), origins.clone()).await?);
+        tables.discarded_names = Some(self.finish(by_names, serials, origins).await?);
         Ok(())
     }
 
-    /// Adds up the tables of the `inputs`. Errors: those of the store, `Data`.
+    /// Adds up the tables of the `inputs`. `intact` are the intact origins of the manifest. Errors: those of
+    /// the store, `Data`.
     pub(super) async fn merge(
         &mut self,
         by: DiscardedBy,
         inputs: &[TableReader<'_>],
+        intact: &Ranges,
     ) -> Result<Option<DiscardedTables>> {
-        let inputs: Vec<_> = inputs
-            .iter()
-            .filter(|it| !it.segment.is_cut_origin())
-            .filter_map(|&it| Some((it, it.segment.discarded_tables(by)?)))
-            .collect();
+        let mut inputs: Vec<_> =
+            inputs.iter().filter_map(|&it| Some((it, it.segment.discarded_tables(by)?))).collect();
+        let serials = inputs.iter().fold(Ranges::default(), |all, (_, own)| all.with(&own.serials));
+        // Orphaned counts would make the others useless. Their serials stay, or the blocks of earlier stages
+        // would look uncounted. Only a rollback of the whole manifest makes an origin intact again.
+        if inputs.iter().any(|(_, own)| !own.is_orphaned(intact)) {
+            inputs.retain(|(_, own)| !own.is_orphaned(intact));
+        }
         let Some((_, newest)) = inputs.last() else { return Ok(None) };
-        let (mut builder, mut serials, mut fetches) =
-            (self.builder(by, &newest.attributes), Ranges::default(), Vec::new());
+        let mut builder = self.builder(by, &newest.attributes);
+        let mut origins = Ranges::default();
+        let mut fetches = Vec::new();
         for (reader, own) in inputs {
             let directory: Arc<TableDirectory> =
                 reader.segments.section(reader.tenant, reader.segment, own.directory).await?;
@@ -90,7 +98,7 @@ impl DiscardedWriter<'_> {
                         .boxed(),
                 ));
             }
-            serials = serials.with(&own.serials);
+            origins = origins.with(own.origins());
         }
         fetches.sort_by_key(|it| it.0);
         let fetches: Vec<_> = fetches.into_iter().map(|it| it.1).collect();
@@ -100,7 +108,7 @@ impl DiscardedWriter<'_> {
             builder.write_chunks(self.out);
             self.out.drain().await?;
         }
-        self.finish(builder, serials).await.map(Some)
+        self.finish(builder, serials, origins).await.map(Some)
     }
 
     fn builder(&self, by: DiscardedBy, attributes: &[String]) -> DiscardedBuilder {
@@ -125,7 +133,10 @@ impl DiscardedWriter<'_> {
         &mut self,
         mut builder: DiscardedBuilder,
         serials: Ranges,
+        origins: Ranges,
     ) -> Result<DiscardedTables> {
-        computed(move || builder.close_chunks().map(|()| builder)).await?.finish(serials, self.out)
+        computed(move || builder.close_chunks().map(|()| builder))
+            .await?
+            .finish(serials, origins, self.out)
     }
 }

@@ -70,8 +70,9 @@ pub(crate) const HOUR_NANOS: u64 = 3_600 * 1_000_000_000;
 
 const DAY_NANOS: u64 = 24 * HOUR_NANOS;
 
-/// A segment with fewer spans gets no tables for its small blocks. Scanning these takes fewer requests.
+/// A segment with fewer spans and fewer blocks gets no tables for them. A scan takes as few requests.
 const FINAL_SPANS_MIN: u64 = 2_000;
+const FINAL_BLOCKS_MIN: u64 = 3;
 /// A segment with more spans has large blocks, so it is not merged alone only to become final.
 const FINAL_SPANS_MAX: u64 = 1_000_000;
 
@@ -245,9 +246,12 @@ pub fn needs_tables(manifest: &Manifest, segment: &IndexSegment, now_unix_nano: 
     let is_outdated = tables.is_none_or(|it| {
         it.is_partial || it.spans.is_none() || !it.are_for(&manifest.rollup_attributes)
     });
+    let is_worth_tables = segment.totals.spans >= FINAL_SPANS_MIN
+        || segment.totals.blocks >= FINAL_BLOCKS_MIN && segment.table_directory().is_none();
     // The segments of a day are merged a quarter of a day after its end, and that makes them final too.
     let lacks_small_blocks = (is_outdated || tables.is_none_or(|it| !it.is_final))
-        && (FINAL_SPANS_MIN..FINAL_SPANS_MAX).contains(&segment.totals.spans)
+        && is_worth_tables
+        && segment.totals.spans < FINAL_SPANS_MAX
         && has_day_ended(segment, now_unix_nano.saturating_sub(DAY_NANOS / 4));
     let is_large = segment.totals.spans >= TableLimits::DEFAULT.block_spans_min;
     segment.stage_nanos == 0 && !segment.is_cut && (is_large && is_outdated || lacks_small_blocks)

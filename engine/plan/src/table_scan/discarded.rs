@@ -99,7 +99,14 @@ impl DiscardedScan {
         let mut with_weights = orphans;
         with_weights
             .extend(accounted.into_iter().filter(|it| part.taken.contains_key(&it.block.serial)));
-        let exact = scan.unweighted.seconds.without(&start_seconds(&times_of(&with_weights)));
+        let mut inexact = times_of(&with_weights);
+        // An orphaned table may have spans of which no trace was retained.
+        for segment in within.iter().filter(|segment| segment.totals.blocks > 0) {
+            if DiscardedBy::ALL.into_iter().any(|by| is_orphaned(segment, by, part)) {
+                inexact = inexact.with(&segment.times);
+            }
+        }
+        let exact = scan.unweighted.seconds.without(&start_seconds(&inexact));
         scan.estimated = scan.estimated.without(&exact);
         Ok((!scan.unweighted.seconds.is_empty()).then_some(scan))
     }
@@ -120,6 +127,7 @@ impl DiscardedScan {
             }
             let mut open = within.to_vec();
             open.retain(|segment| !start_seconds(&segment.times).without(&settled).is_empty());
+            open.retain(|segment| !is_orphaned(segment, by, part));
             let directories = directories_of(sources, &open, by).await?;
             let excluded = settled.with(&start_seconds(unaccounted));
             let found = DiscardedCovers::of(&self.query, by, &directories, excluded)?;
@@ -140,6 +148,10 @@ impl DiscardedScan {
     }
 }
 
+fn is_orphaned(segment: &IndexSegment, by: DiscardedBy, part: &IndexedPart) -> bool {
+    segment.discarded_tables(by).is_some_and(|tables| tables.is_orphaned(&part.intact_origins))
+}
+
 fn times_of(blocks: &[VisibleBlock]) -> Ranges {
     blocks.iter().flat_map(|it| it.block.times.ranges().to_vec()).collect()
 }
@@ -153,7 +165,7 @@ async fn directories_of(
     let (reader, tenant) = (sources.segments()?, sources.tenant());
     let mut counting = Vec::new();
     let mut reading = Vec::new();
-    for segment in segments.iter().filter(|segment| !segment.is_cut_origin()) {
+    for segment in segments {
         if let Some(tables) = segment.discarded_tables(by) {
             reading
                 .push(reader.section::<TableDirectory>(tenant, segment, tables.directory).boxed());

@@ -148,11 +148,18 @@ impl DiscardedBuilder {
         self.tables.close_chunks()
     }
 
-    /// Appends the rest. The tables count all discarded spans of the blocks `serials`. Errors: `Internal`.
-    pub fn finish(self, serials: Ranges, out: &mut SegmentWriter) -> Result<DiscardedTables> {
+    /// Appends the rest. The tables count all discarded spans of the blocks `serials`, which come
+    /// from `origins`. Errors: `Internal`.
+    pub fn finish(
+        self,
+        serials: Ranges,
+        origins: Ranges,
+        out: &mut SegmentWriter,
+    ) -> Result<DiscardedTables> {
         Ok(DiscardedTables {
             directory: self.tables.write_directory(out)?,
             serials,
+            origins,
             attributes: self.attributes,
         })
     }

@@ -168,6 +168,7 @@ impl Downsampling {
         if self.only.is_some() || has_spans && counted.is_empty() {
             return Ok(());
         }
+        let origins = Ranges::of(counted.iter().filter_map(|&at| inputs[at].origin));
         let mut rows = Vec::new();
         for at in counted {
             let input = &inputs[at];
@@ -183,7 +184,14 @@ impl Downsampling {
             out,
         };
         writer
-            .count(&indexing.reads, rows, serials, &indexing.manifest.rollup_attributes, tables)
+            .count(
+                &indexing.reads,
+                rows,
+                serials,
+                origins,
+                &indexing.manifest.rollup_attributes,
+                tables,
+            )
             .await
     }
 

@@ -71,7 +71,9 @@ pub(in crate::jobs) async fn convert(
         out.drain().await?;
     }
     let builder = computed(move || builder.close_chunks().map(|()| builder)).await?;
-    let tables = builder.finish(manifest.serials_in_old_counts(reader.segment), out)?;
+    let serials = manifest.serials_in_old_counts(reader.segment);
+    let origins = reader.segment.downsampled.without(&reader.segment.uncounted);
+    let tables = builder.finish(serials, origins, out)?;
     Ok(Converted { tables, totals })
 }
 

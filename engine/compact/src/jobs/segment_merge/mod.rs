@@ -40,7 +40,7 @@ use skein_summary::{columns::merge_columns, names::MergedNames, tables::TableRea
 
 use self::{cleaning::Cleaning, postings::MergedPostings};
 use super::{
-    FINAL_SPANS_MIN, HIDES_MAX, Job, JobRunner, Outcome, SEGMENT_TIMES_MAX,
+    FINAL_BLOCKS_MIN, FINAL_SPANS_MIN, HIDES_MAX, Job, JobRunner, Outcome, SEGMENT_TIMES_MAX,
     deletions::Deletions,
     discarded::DiscardedWriter,
     earliest_kept_end, has_day_ended,
@@ -119,8 +119,9 @@ pub(super) async fn run(
         times: union(&inputs, |it| &it.times),
         out: &mut out,
     };
-    tables.discarded = Box::pin(writer.merge(DiscardedBy::Attributes, &readers)).await?;
-    tables.discarded_names = Box::pin(writer.merge(DiscardedBy::Names, &readers)).await?;
+    let intact = manifest.intact_origins();
+    tables.discarded = Box::pin(writer.merge(DiscardedBy::Attributes, &readers, &intact)).await?;
+    tables.discarded_names = Box::pin(writer.merge(DiscardedBy::Names, &readers, &intact)).await?;
     let mut converted = None;
     if inputs[0].has_old_counts() {
         let conversion = rollups::convert(readers[0], manifest, runner.limits, &reads, &mut out);
@@ -230,7 +231,8 @@ impl SegmentMerge<'_> {
     /// Returns true if the merged segment is [final](skein_catalog::manifest::Tables::is_final).
     fn is_final(&self, now_unix_nano: u64) -> bool {
         let spans: u64 = self.inputs.iter().map(|(segment, _)| segment.totals.spans).sum();
-        spans >= FINAL_SPANS_MIN
+        let blocks: u64 = self.inputs.iter().map(|(segment, _)| segment.totals.blocks).sum();
+        (spans >= FINAL_SPANS_MIN || blocks >= FINAL_BLOCKS_MIN)
             && self.inputs.iter().all(|(segment, _)| has_day_ended(segment, now_unix_nano))
     }
 

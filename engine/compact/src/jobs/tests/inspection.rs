@@ -85,8 +85,10 @@ impl Jobs {
         let unaccounted = start_seconds(&self.manifest.unaccounted_seconds(DiscardedBy::Names));
         let is_exact = |minute: u64| !unaccounted.overlaps(&(minute.max(1) * 60 - 60..minute * 60));
         let mut counts: BTreeMap<u64, f64> = BTreeMap::new();
-        for segment in self.manifest.segments.iter().filter(|segment| !segment.is_cut_origin()) {
-            let Some(tables) = segment.discarded_tables(DiscardedBy::Names) else { continue };
+        let intact = self.manifest.intact_origins();
+        for segment in &self.manifest.segments {
+            let tables = segment.discarded_tables(DiscardedBy::Names);
+            let Some(tables) = tables.filter(|it| !it.is_orphaned(&intact)) else { continue };
             let directory: Arc<TableDirectory> =
                 segments.section(&tenant, segment, tables.directory).await.unwrap();
             let reader = TableReader { segments: &segments, tenant: &tenant, segment };
