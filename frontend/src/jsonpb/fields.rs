@@ -73,11 +73,7 @@ impl ToJson for otlp::trace::v1::Span {
         object.id("parentSpanId", &self.parent_span_id);
         object.number("flags", self.flags);
         object.string("name", &self.name);
-        object.symbol(
-            "kind",
-            self.kind,
-            otlp::trace::v1::span::SpanKind::try_from(self.kind).ok().map(|it| it.as_str_name()),
-        );
+        object.symbol("kind", self.kind, otlp::trace::v1::span::SpanKind::try_from(self.kind).ok().map(|it| it.as_str_name()));
         object.long("startTimeUnixNano", self.start_time_unix_nano);
         object.long("endTimeUnixNano", self.end_time_unix_nano);
         object.list("attributes", &self.attributes);
@@ -113,13 +109,7 @@ impl ToJson for otlp::trace::v1::span::Link {
 impl ToJson for otlp::trace::v1::Status {
     fn fields(&self, object: &mut Object<'_>) {
         object.string("message", &self.message);
-        object.symbol(
-            "code",
-            self.code,
-            otlp::trace::v1::status::StatusCode::try_from(self.code)
-                .ok()
-                .map(|it| it.as_str_name()),
-        );
+        object.symbol("code", self.code, otlp::trace::v1::status::StatusCode::try_from(self.code).ok().map(|it| it.as_str_name()));
     }
 }
 
@@ -152,11 +142,7 @@ impl ToJson for tempo::QueryInstantResponse {
     fn fields(&self, object: &mut Object<'_>) {
         object.list("series", &self.series);
         object.message("metrics", self.metrics.as_ref());
-        object.symbol(
-            "status",
-            self.status,
-            tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()),
-        );
+        object.symbol("status", self.status, tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()));
         object.string("message", &self.message);
     }
 }
@@ -165,11 +151,7 @@ impl ToJson for tempo::QueryRangeResponse {
     fn fields(&self, object: &mut Object<'_>) {
         object.whole_list("series", &self.series);
         object.message("metrics", self.metrics.as_ref());
-        object.symbol(
-            "status",
-            self.status,
-            tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()),
-        );
+        object.symbol("status", self.status, tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()));
         object.string("message", &self.message);
         object.long("step", self.step);
     }
@@ -292,17 +274,9 @@ impl ToJson for tempo::TraceByIdResponse {
     fn fields(&self, object: &mut Object<'_>) {
         object.message("trace", self.trace.as_ref());
         object.message("metrics", self.metrics.as_ref());
-        object.symbol(
-            "status",
-            self.status,
-            tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()),
-        );
+        object.symbol("status", self.status, tempo::PartialStatus::try_from(self.status).ok().map(|it| it.as_str_name()));
         object.string("message", &self.message);
-        object.symbol(
-            "pruneStatus",
-            self.prune_status,
-            tempo::PruneStatus::try_from(self.prune_status).ok().map(|it| it.as_str_name()),
-        );
+        object.symbol("pruneStatus", self.prune_status, tempo::PruneStatus::try_from(self.prune_status).ok().map(|it| it.as_str_name()));
     }
 }
 
