@@ -149,7 +149,8 @@ test("an alert leads to its trace, and only safe annotations are links", async (
   await page.getByRole("article", { name: "Broken" }).getByText("The last evaluation failed").waitFor();
   const rule = page.getByRole("article", { name: "TripsFail" });
   await rule.getByText(MARKUP).waitFor();
-  await rule.getByText(/^\d+ traces?$/).waitFor();
+  await rule.getByText(/^fired at \d+ traces?$/).waitFor();
+  await rule.getByText(/^value now \d+ traces?$/).waitFor();
   await rule.getByText("javascript:").waitFor();
   assert.deepEqual(await rule.getByRole("definition").getByRole("link").allTextContents(), [
     "https://wiki.example/trips",
