@@ -44,7 +44,7 @@ const BUSY_ATTEMPTS_MAX: u64 = 40;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// What a request contains.
+/// The OTLP signal of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     /// Spans.

@@ -11,7 +11,7 @@ use skein_proto::{
 /// under the same numbers.
 const PATH_TO_SPANS: [u32; 3] = [1, 2, 2];
 
-/// What [`request`] says of a request with log records.
+/// The format name that [`request`] reports for a request with log records.
 pub(super) const LOGS: &str = "OTLP logs";
 
 /// Returns the number of spans in a request, without decoding it.

@@ -205,7 +205,7 @@ pub struct Place {
 #[derive(Debug)]
 pub(crate) struct TextSearch {
     substring: Substring,
-    /// The same search, for columns of strings.
+    /// Searches string columns for `substring`.
     matcher: Matcher,
     integer: Option<i64>,
 }

@@ -1,4 +1,4 @@
-//! What enters the store, and what it costs there.
+//! Ingestion rules and usage reports.
 //!
 //! | module | job |
 //! |---|---|

@@ -80,7 +80,7 @@ impl MediaType {
     }
 }
 
-/// What a request contains.
+/// The OTLP signal of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Signal {
     Traces,

@@ -17,7 +17,7 @@ pub(super) struct HeapUse {
     pub(super) value_bytes: u64,
     /// The bytes of the heap that they refer to.
     pub(super) used_bytes: u64,
-    /// Those of them that no earlier chunk refers to.
+    /// The part of `used_bytes` that no earlier column chunk refers to.
     pub(super) added_bytes: u64,
 }
 

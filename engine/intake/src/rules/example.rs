@@ -18,7 +18,7 @@ pub struct Example {
     pub field: String,
     /// The part of the value that has changed.
     pub before: String,
-    /// The same part afterwards. None if the value or its span is dropped.
+    /// The text that replaces `before`. None if the value or its span is dropped.
     pub after: Option<String>,
 }
 

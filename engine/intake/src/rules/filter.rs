@@ -120,7 +120,7 @@ fn compile_patterns(
 
 /// The rules that apply to the spans of a request.
 pub(super) enum Matches {
-    /// The same for all spans.
+    /// One set of rules applies to all spans.
     Same(RuleSet),
     /// One set for each span, in the order of the request.
     Each(Vec<RuleSet>),

@@ -45,7 +45,7 @@ pub const RULES_MAX: usize = RuleSet::BITS as usize;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rules(Vec<Arc<Rule>>);
 
-/// What one rule has changed.
+/// Counts the changes of one rule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// The spans that were dropped or changed. A change of a resource counts for each of its spans.

@@ -108,7 +108,7 @@ struct KeyFacts {
     is_suspect: bool,
 }
 
-/// What happens to a value.
+/// The rewrite that applies to a value.
 #[derive(Clone, Copy)]
 enum Treatment {
     /// The rule at this position hashes it.

@@ -22,7 +22,7 @@ use crate::Scope;
 /// The name of a rule is a label of metrics.
 const NAME_BYTES_MAX: usize = 128;
 
-/// What a rule does.
+/// The action of an ingestion rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -54,7 +54,7 @@ impl Action {
 pub struct Definition {
     /// The name in metrics and messages.
     pub name: String,
-    /// What the rule does.
+    /// The action that applies to matching spans.
     pub action: Action,
     /// A TraceQL filter on single spans. None matches all spans.
     #[serde(default, skip_serializing_if = "Option::is_none")]
