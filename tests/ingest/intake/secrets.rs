@@ -64,14 +64,18 @@ fn send_everything(to: &Receivers, reader: &Client, sent: &Secrets, stored: Opti
     // The first records find their span, and the others wait for one that never comes.
     to.send_logs(sent, 1);
     to.send_logs(sent, 9);
-    let logged = wait(reader.trace("", [1; 16])).unwrap();
-    assert!(format!("{logged:?}").contains("log.body"));
     to.send_malformed(sent);
     for trace in to.send_foreign(sent) {
         until(&format!("trace {trace}"), PATIENCE, || {
             wait(reader.trace("", [trace; 16])).is_some()
         });
     }
+}
+
+/// Returns true if the first log records of `send_everything` have become events of their span.
+fn has_log_events(reader: &Client) -> bool {
+    let trace = wait(reader.trace("", [1; 16])).unwrap();
+    format!("{trace:?}").contains("log.body")
 }
 
 fn pages(client: &Client) -> String {
@@ -101,6 +105,7 @@ fn no_protocol_brings_a_secret_into_one_process() {
     let receivers = Receivers { client: clients[0].clone(), others: addresses(&server) };
     let dir = server.wal().parent().unwrap().to_owned();
     send_everything(&receivers, &clients[0], &sent, Some(&stored));
+    assert!(has_log_events(&clients[0]));
     wait_for_span_metrics(&clients);
     assert_nowhere(&sent, &dir, None, &clients);
     server.client().run_indexing();
@@ -121,6 +126,7 @@ fn without_rules_the_secrets_are_found() {
         &sent,
         None,
     );
+    assert!(has_log_events(client));
     wait_for_span_metrics(std::slice::from_ref(client));
     let pages = pages(client);
     for needle in &sent.needles {
@@ -223,7 +229,11 @@ mod system {
         };
         assert!(proof().contains("No stored span matches. Read all 31 spans."), "{}", proof());
         writers.iter().for_each(Client::flush);
-        writers[0].run_indexing();
+        // A span and its log records can reach different ingesters. Indexing brings them together.
+        until("the log events", PATIENCE, || {
+            writers[0].run_indexing();
+            has_log_events(&reader)
+        });
         assert_nowhere(&sent, dir.path(), Some(&bucket), &writers);
         assert!(proof().contains("No stored span matches. Read all 31 spans."), "{}", proof());
         let total =
