@@ -213,7 +213,8 @@ impl Downsampling {
         inputs: &mut InputBlocks,
         at: usize,
     ) -> Result<Vec<Piece>> {
-        let (meta, hidden) = (inputs[at].meta.clone(), Arc::new(inputs[at].hidden.clone()));
+        let meta = inputs[at].meta.clone();
+        let hidden = Arc::new(inputs[at].hidden.clone());
         let source = indexing.reads.clone().open_input(meta.clone()).await?;
         purge::examine(indexing, inputs, at).await?;
         let findings = inputs[at].findings.iter().flatten().map(|(_, piece)| piece);

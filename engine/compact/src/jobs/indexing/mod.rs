@@ -261,7 +261,8 @@ impl IndexJob<'_> {
         let mut hidden_rows = DeletionVectors::default();
         for at in staying.into_iter().filter(|&at| inputs[at].serial.is_none()) {
             let serial = self.manifest.next_serial + members.len() as u64;
-            let (meta, hidden) = (inputs[at].meta.clone(), taken.get(&at).cloned());
+            let meta = inputs[at].meta.clone();
+            let hidden = taken.get(&at).cloned();
             hidden_rows.0.extend(hidden.clone().map(|rows| (serial, rows)));
             for position in vacating.remove(&at).unwrap_or_default() {
                 let serials = &mut found.vacated[position].1;

@@ -78,7 +78,8 @@ pub(super) fn sort(
     let arrival = |it: &Vec<Piece>| inputs.patch_arrival(it.iter().map(|it| &inputs[it.input]));
     let (mut sorted, oldest) = (Sorted::new(), traces.iter().map(arrival).min().unwrap_or(0));
     for pieces in traces {
-        let (first, input) = (&pieces[0], &inputs[pieces[0].input]);
+        let first = &pieces[0];
+        let input = &inputs[first.input];
         let is_ordinary = !pieces.iter().any(|piece| inputs[piece.input].has_weights());
         let is_unchanged =
             pieces.len() == 1 && first.duplicates.is_empty() && !input.has_finding(first.trace);
@@ -196,7 +197,8 @@ impl Patches {
         let (mut builder, mut unpacked, mut left) = (SpanBuilder::default(), 0, &in_order[..]);
         while let Some((GroupRows { block, source, group, .. }, batch)) = batches.try_next().await?
         {
-            let (input, group) = (&inputs[sources[block]], &source.row_groups()[group]);
+            let input = &inputs[sources[block]];
+            let group = &source.row_groups()[group];
             let end = (sources[block], u64::from(group.first_row) + u64::from(group.rows));
             let own;
             (own, left) = left.split_at(left.partition_point(|it| (it.input, it.rows.start) < end));

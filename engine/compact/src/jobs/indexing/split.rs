@@ -321,7 +321,9 @@ async fn confirm(
             continue;
         }
         let (block, reads, own) = (visible.block.clone(), indexing.reads.clone(), Arc::new(own));
-        let (at, meta, asked) = (inputs.add(visible), block.meta.clone(), own.clone());
+        let at = inputs.add(visible);
+        let meta = block.meta.clone();
+        let asked = own.clone();
         let pieces = spawned(async move {
             if reads.is_corrupt(meta.id) {
                 return Ok(Vec::new());

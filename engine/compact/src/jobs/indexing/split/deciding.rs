@@ -102,7 +102,8 @@ impl Deciding<'_> {
     }
 
     fn fits(&self, pieces: &[Piece]) -> bool {
-        let ((spans, bytes), limits) = (self.inputs.size_of(pieces), &self.indexing.limits);
+        let (spans, bytes) = self.inputs.size_of(pieces);
+        let limits = &self.indexing.limits;
         spans <= limits.patch_spans && bytes <= limits.patch_bytes()
     }
 
