@@ -1,18 +1,17 @@
 //! `skein changes`: the incidents of a window, each with the commands that lead on.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::Args;
 use skein_base::error::{Error, Result};
 use skein_changes::{Changes, Incident, IncidentKind};
-use skein_engine::sql::formulas::Formulas;
 use skein_frontend::text::changes::{Style, render};
 use skein_traceql::Static;
 
 use super::{
     advice,
     http::Api,
-    output::{self, DataWriter, Output, format_for},
+    row_output::RowOutputArguments,
     server::{Hour, ServerArguments, WindowArguments},
     shell,
     sql::{self, Format},
@@ -24,6 +23,8 @@ const SHOWN_MAX: usize = 10;
 
 /// Arguments of `skein changes`.
 #[derive(Args)]
+#[command(after_help = "--format json is the response of /api/changes.\n\
+    The other machine-readable formats have the columns of changes() in SQL.")]
 pub struct Arguments {
     #[command(flatten)]
     server: ServerArguments,
@@ -35,18 +36,8 @@ pub struct Arguments {
     /// Maximum number of incidents in text output. Default: 10 in a terminal, all in a pipe.
     #[arg(short = 'n', long)]
     limit: Option<u32>,
-    /// Output format. json is the response of /api/changes; the other machine-readable formats have
-    /// the columns of changes() in SQL. Default: inferred from the --output file extension,
-    /// otherwise text.
-    #[arg(long, value_enum, ignore_case = true)]
-    format: Option<Format>,
-    /// How to handle CSV cells that a spreadsheet would evaluate as formulas, such as =1+1: warn,
-    /// keep (no warning), or escape (prefix with ').
-    #[arg(long, default_value = "warn", value_name = "HOW")]
-    formulas: Formulas,
-    /// Write to a file instead of standard output.
-    #[arg(short, long)]
-    output: Option<PathBuf>,
+    #[command(flatten)]
+    output: RowOutputArguments,
 }
 
 /// Asks for the incidents and shows them.
@@ -54,11 +45,9 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let window = Hour::of(arguments.window.times()?);
     let server = arguments.server.for_shell();
     let api = arguments.server.api()?;
-    let screen = if arguments.output.is_some() { Screen::PLAIN } else { Screen::of_stdout() };
-    let format = format_for(arguments.format, arguments.output.as_deref());
-    format.refuse_terminal(arguments.output.as_deref())?;
-    output::warn_of_file_name::<Format>(arguments.output.as_deref());
-    let mut out = Output::open(arguments.output)?;
+    let screen = arguments.output.screen();
+    let format = arguments.output.choose_format()?;
+    let mut out = arguments.output.open()?;
     match format {
         Format::Table => {
             let changes = read(&api, window, &arguments.services).await?;
@@ -70,7 +59,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         }
         Format::Json => {
             let json = ask(&api, window, &arguments.services).await?;
-            DataWriter::new(None).write(&[&json[..], b"\n"].concat(), &mut out)?;
+            arguments.output.writer(format).write(&[&json[..], b"\n"].concat(), &mut out)?;
         }
         _ => {
             let mut statement = format!("SELECT * FROM changes({})", window.for_sql());
@@ -80,8 +69,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
                 statement += &format!(" WHERE service IN ({})", services.join(", "));
             }
             let rows = sql::rows(&api, &statement, format).await?;
-            let formulas = (format == Format::Csv).then_some(arguments.formulas);
-            DataWriter::new(formulas).write(&rows, &mut out)?;
+            arguments.output.writer(format).write(&rows, &mut out)?;
         }
     }
     out.finish()?;

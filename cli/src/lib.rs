@@ -10,7 +10,7 @@
 //! | [`store_errors`] | explains the error responses of object stores |
 //! | [`private_files`] | keeps other users out of the files that the process creates |
 //! | [`files`] | reads files of traces |
-//! | [`output`], [`table`] | prints results |
+//! | [`output`], `row_output`, [`table`] | prints results |
 //! | `advice`, `shell` | the server's advice on empty answers; commands that can be pasted |
 //! | [`child`] | starts servers as child processes |
 //!
@@ -39,6 +39,7 @@ pub mod private_files;
 pub mod query;
 pub mod restore;
 pub mod retention;
+mod row_output;
 pub mod rules;
 pub mod serve;
 pub mod server;

@@ -1,10 +1,6 @@
 //! `skein sql`: a SQL statement over spans, as a table, JSON, CSV, Arrow or Parquet.
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use std::{collections::BTreeSet, path::Path, process::ExitCode};
 
 use arrow::{
     buffer::Buffer,
@@ -20,12 +16,12 @@ use skein_base::{
     clock::{Clock, SystemClock, format_rfc3339},
     error::{Error, ErrorKind, Result},
 };
-use skein_engine::sql::formulas::Formulas;
 use unicode_width::UnicodeWidthStr;
 
 use super::{
     http::{Answer, Api},
-    output::{self, DataWriter, Output, format_for},
+    output::{self, DataWriter, Output},
+    row_output::RowOutputArguments,
     server::{ServerArguments, WindowArguments},
     table::{self, Align, Screen},
 };
@@ -47,16 +43,8 @@ pub struct Arguments {
     /// Value for $1; repeat for $2 and so on. A number, true, false, null, or a string.
     #[arg(short, long = "parameter", allow_hyphen_values = true)]
     parameters: Vec<String>,
-    /// Output format. Default: inferred from the --output file extension, otherwise a table.
-    #[arg(long, value_enum, ignore_case = true)]
-    format: Option<Format>,
-    /// How to handle CSV cells that a spreadsheet would evaluate as formulas, such as =1+1: warn,
-    /// keep (no warning), or escape (prefix with ').
-    #[arg(long, default_value = "warn", value_name = "HOW")]
-    formulas: Formulas,
-    /// Write to a file instead of standard output.
-    #[arg(short, long)]
-    output: Option<PathBuf>,
+    #[command(flatten)]
+    output: RowOutputArguments,
 }
 
 /// How rows are shown.
@@ -87,15 +75,6 @@ impl Format {
             Self::Csv => "text/csv",
             Self::Table | Self::Arrow => "application/vnd.apache.arrow.stream",
             Self::Parquet => "application/vnd.apache.parquet",
-        }
-    }
-
-    /// Refuses a format that is no text, if there is no `file` and standard output is a terminal.
-    pub(crate) fn refuse_terminal(self, file: Option<&Path>) -> Result<()> {
-        match (self, file) {
-            (Self::Arrow, None) => output::refuse_terminal("arrow"),
-            (Self::Parquet, None) => output::refuse_terminal("parquet"),
-            _ => Ok(()),
         }
     }
 }
@@ -143,7 +122,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     };
     // Catch Ctrl-C only for a plain file, whose temporary `.part` file must be removed. A pipe may
     // block for ever, and then only the system's own handling of Ctrl-C ends the process.
-    if !arguments.output.as_deref().is_some_and(output::is_plain_file) {
+    if !arguments.output.file().is_some_and(output::is_plain_file) {
         return show(arguments, statement).await;
     }
     tokio::select! {
@@ -155,20 +134,15 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
 async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
     let parameters = parameters(&statement, &arguments.parameters, arguments.window.times()?)?;
     let api = arguments.server.api()?;
-    let screen = match arguments.output {
-        Some(_) => Screen::PLAIN,
-        None => Screen::of_stdout(),
-    };
-    let format = format_for(arguments.format, arguments.output.as_deref());
-    format.refuse_terminal(arguments.output.as_deref())?;
-    output::warn_of_file_name::<Format>(arguments.output.as_deref());
+    let screen = arguments.output.screen();
+    let format = arguments.output.choose_format()?;
     let body = json!({ "query": statement, "parameters": parameters });
     let mut answer = api.post_json("/api/sql", &body, format.content_type()).await?;
     // Formulas get a warning of their own below, which knows all rows and names the flag.
     for warning in answer.warnings().filter(|warning| !warning.contains("formulas=")) {
         eprintln!("skein: {warning}");
     }
-    let mut out = Output::open(arguments.output)?;
+    let mut out = arguments.output.open()?;
     let shown = match format {
         Format::Table => match show_table(&mut answer, &mut out, screen).await {
             Ok(0) => {
@@ -186,9 +160,7 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
             }
             shown => shown.map(drop),
         },
-        _ => {
-            copy(&mut answer, &mut out, (format == Format::Csv).then_some(arguments.formulas)).await
-        }
+        _ => copy(&mut answer, &mut out, arguments.output.writer(format)).await,
     };
     if let Err(error) = shown {
         return Err(match reason(&api, &statement).await {
@@ -205,8 +177,7 @@ async fn show(arguments: Arguments, statement: String) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn copy(answer: &mut Answer, out: &mut Output, formulas: Option<Formulas>) -> Result<()> {
-    let mut writer = DataWriter::new(formulas);
+async fn copy(answer: &mut Answer, out: &mut Output, mut writer: DataWriter) -> Result<()> {
     while let Some(piece) = answer.next().await? {
         if !writer.write(&piece, out)? {
             break;

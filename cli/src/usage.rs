@@ -1,15 +1,14 @@
 //! `skein usage`: received and stored bytes by service, attribute value, span name or attribute key.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::{Args, value_parser};
 use serde::Deserialize;
 use skein_base::error::Result;
-use skein_engine::sql::formulas::Formulas;
 use skein_intake::stored::usage::{Grouping, SPANS_DEFAULT};
 
 use super::{
-    output::{self, DataWriter, Output, format_for},
+    row_output::RowOutputArguments,
     server::{Seconds, ServerArguments, WindowArguments},
     shell,
     sql::{self, Format},
@@ -21,6 +20,7 @@ const SHOWN_MAX: usize = 20;
 
 /// Arguments of `skein usage`.
 #[derive(Args)]
+#[command(after_help = "The machine-readable formats have the columns of usage() in SQL.")]
 pub struct Arguments {
     /// What the rows are: service, name (of spans), attribute (keys), or the values of an attribute
     /// such as resource.k8s.namespace.name or span.http.route.
@@ -36,17 +36,8 @@ pub struct Arguments {
     /// Maximum number of rows in a table. Default: 20 in a terminal, all in a pipe.
     #[arg(short = 'n', long)]
     limit: Option<u32>,
-    /// Output format. The machine-readable formats have the columns of usage() in SQL. Default:
-    /// inferred from the --output file extension, otherwise a table.
-    #[arg(long, value_enum, ignore_case = true)]
-    format: Option<Format>,
-    /// How to handle CSV cells that a spreadsheet would evaluate as formulas, such as =1+1: warn,
-    /// keep (no warning), or escape (prefix with ').
-    #[arg(long, default_value = "warn", value_name = "HOW")]
-    formulas: Formulas,
-    /// Write to a file instead of standard output.
-    #[arg(short, long)]
-    output: Option<PathBuf>,
+    #[command(flatten)]
+    output: RowOutputArguments,
 }
 
 /// A row of `usage()`.
@@ -67,17 +58,15 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     let window = Seconds::of(arguments.window.times()?);
     let server = arguments.server.for_shell();
     let api = arguments.server.api()?;
-    let screen = if arguments.output.is_some() { Screen::PLAIN } else { Screen::of_stdout() };
-    let format = format_for(arguments.format, arguments.output.as_deref());
-    format.refuse_terminal(arguments.output.as_deref())?;
-    output::warn_of_file_name::<Format>(arguments.output.as_deref());
+    let screen = arguments.output.screen();
+    let format = arguments.output.choose_format()?;
     let statement = format!(
         "SELECT * FROM usage({}, {}, {})",
         sql::text(&arguments.by),
         window.for_sql(),
         arguments.spans
     );
-    let mut out = Output::open(arguments.output)?;
+    let mut out = arguments.output.open()?;
     if format == Format::Table {
         let rows: Vec<Row> = sql::records(&api, &statement).await?;
         let mut text = table_of(&rows, &grouping, screen, screen.rows(arguments.limit, SHOWN_MAX));
@@ -85,8 +74,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         out.write(text.as_bytes())?;
     } else {
         let rows = sql::rows(&api, &statement, format).await?;
-        let formulas = (format == Format::Csv).then_some(arguments.formulas);
-        DataWriter::new(formulas).write(&rows, &mut out)?;
+        arguments.output.writer(format).write(&rows, &mut out)?;
     }
     out.finish()?;
     Ok(ExitCode::SUCCESS)
