@@ -2,7 +2,7 @@
 //!
 //! | module | proves |
 //! |---|---|
-//! | `access` | each path, gRPC method and receiver refuses wrong keys, missing rights and foreign tenants |
+//! | `access` | each path, gRPC method and receiver refuses wrong keys, missing rights and foreign tenants; tokens and logins work |
 //! | `defence` | mistakes of operators, old logs, little memory and awkward clients delete nothing and stop nobody |
 //! | `diagnostics` | status pages, logs and errors name the setting that applies |
 //! | `environment` | proxy variables, permissions and incomplete settings work, or are named at startup |
