@@ -482,6 +482,26 @@ fn the_body_of_a_flight_call_can_need_another_permission() {
     }
 }
 
+#[test]
+fn a_flush_over_flight_is_logged_with_its_client_key_and_tenant() {
+    let keys = Keys::new();
+    let server = start(&keys.file(), json!({}));
+    let (http, grpc) = clients(None);
+    let api = Ask { http: &http, grpc: &grpc, to: url(server.client().addresses.grpc) };
+    let path = "/arrow.flight.protocol.FlightService/DoAction";
+    let flush = Action { r#type: "flush".into() }.encode_to_vec();
+    for (permissions, expected) in [("read,write", 403), ("read,admin", 200)] {
+        assert_eq!(api.status(path, keys.of(OWN, permissions), OWN, flush.clone()), expected);
+    }
+    let log = server.log();
+    let is_flush = |line: &&str| line.contains("admitted an administrative request to flush");
+    let lines: Vec<&str> = log.lines().filter(is_flush).collect();
+    assert_eq!(lines.len(), 1, "{log}");
+    for part in ["client=127.0.0.1", "own:read,admin", r#"tenant="own""#] {
+        assert!(lines[0].contains(part), "{part}: {log}");
+    }
+}
+
 /// The Flight actions, with the permission that each needs beside `read`.
 const ACTIONS: [(&str, Option<&str>); 10] = [
     ("CreatePreparedStatement", None),
