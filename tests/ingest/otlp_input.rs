@@ -291,7 +291,7 @@ fn good_http_requests_are_accepted_in_every_encoding() {
     // snake_case, numbers for 64-bit integers, names of enums, upper-case ids, unknown fields.
     let unusual = r#"{"resource_spans":[{"unknown":[1,{"a":null}],"resource":{"attributes":[{"key":"service.name","value":{"string_value":"good"}}]},
         "scope_spans":[{"scope":{"name":"tests"},"spans":[{"trace_id":"0707070707070707070707070707070A","span_id":"0000000000000001","name":"work",
-        "kind":"SPAN_KIND_INTERNAL","start_time_unix_nano":1650000000000000000,"end_time_unix_nano":"1650000000000000010",
+        "type":"http.server.request","kind":"SPAN_KIND_INTERNAL","start_time_unix_nano":1650000000000000000,"end_time_unix_nano":"1650000000000000010",
         "attributes":[{"key":"n","value":{"int_value":-5}}],"status":{"code":"STATUS_CODE_ERROR"}}]}]}]}"#;
     accepted_json("unusual JSON", &[("Content-Type", "application/json; charset=utf-8")], unusual);
     let mut expected = good();
@@ -307,6 +307,25 @@ fn good_http_requests_are_accepted_in_every_encoding() {
         &good().resource_spans,
         &wait(client.trace(TENANT, [7; 16])).unwrap(),
     );
+}
+
+#[test]
+fn a_span_with_the_type_field_of_otlp_1_12_is_stored_without_it() {
+    let with_field = |mut message: Vec<u8>, number: u32, field: Vec<u8>| {
+        prost::encoding::bytes::encode(number, &field, &mut message);
+        message
+    };
+    let mut resource = good().resource_spans.remove(0);
+    let mut scope = resource.scope_spans.remove(0);
+    let span = scope.spans.remove(0);
+    let span = with_field(span.encode_to_vec(), 17, b"http.server.request".to_vec());
+    let scope = with_field(scope.encode_to_vec(), 2, span);
+    let resource = with_field(resource.encode_to_vec(), 2, scope);
+    let request = with_field(Vec::new(), 1, resource);
+    let server = Server::start(json!({}));
+    check_post(server.client(), "Span.type", &[("Content-Type", PROTOBUF)], request, &[200]);
+    let stored = wait(server.client().trace(TENANT, [7; 16])).unwrap();
+    assert_same("Span.type", &good().resource_spans, &stored);
 }
 
 #[test]

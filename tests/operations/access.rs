@@ -115,6 +115,7 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/jaeger/api/archive/{traceID}", "/jaeger/api/archive/1", WriteOrAdmin),
     ("/jaeger/api/metrics/{name}", "/jaeger/api/metrics/calls", Permission("read")),
     ("/jaeger/api/v3/capabilities", "/jaeger/api/v3/capabilities", Permission("read")),
+    ("/jaeger/api/v3/spans", "/jaeger/api/v3/spans", Permission("read")),
     ("/jaeger/api/v3/services", "/jaeger/api/v3/services", Permission("read")),
     ("/jaeger/api/v3/operations", "/jaeger/api/v3/operations?service=a", Permission("read")),
     ("/jaeger/api/v3/traces", "/jaeger/api/v3/traces", Permission("read")),

@@ -95,6 +95,12 @@ fn section_text(
             Some("defaults") => frontend.operations.config_yaml(ConfigMode::Defaults),
             Some(_) => return Err(unknown_mode()),
         },
+        "active-queries" => {
+            return Err(HttpError::new(
+                StatusCode::NOT_FOUND,
+                "running queries are not listed; the SQL table system.queries has the finished ones",
+            ));
+        }
         _ => return Err(HttpError::page_not_found()),
     };
     Ok(format!("GET /status/{name}\n{text}"))

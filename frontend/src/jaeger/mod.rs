@@ -69,6 +69,7 @@ pub(crate) fn v3_routes(prefix: &str) -> Router<Arc<Frontend>> {
         .route(&api("/operations"), get(v3::operations))
         .route(&api("/traces"), get(v3::search))
         .route(&api("/traces/{traceID}"), get(v3::trace))
+        .route(&api("/spans"), get(v3::spans))
         .route(&api("/trace-summaries"), get(v3::summaries))
         .route(&api("/dependencies"), get(v3::dependencies))
 }

@@ -46,6 +46,11 @@ pub(super) async fn capabilities(
     Ok(list(&frontend, "search", &search, &[])?)
 }
 
+/// Refuses a search for single spans, with the status that Jaeger has for a storage without it.
+pub(super) async fn spans() -> HttpError {
+    Error::invalid("span search is not supported: use /api/v3/traces, TraceQL or SQL").into()
+}
+
 pub(super) async fn services(
     State(frontend): State<Arc<Frontend>>,
     Extension(tenants): Extension<Tenants>,

@@ -87,6 +87,11 @@ fn keys_that_must_not_be_ignored_are_refused_with_their_reason() {
 }
 
 #[test]
+fn the_page_of_active_queries_names_its_alternative() {
+    Shop::start(json!({})).check("/status/active-queries", &[], 404, "system.queries");
+}
+
+#[test]
 fn tenants_get_the_limits_of_their_profile() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tenants.yaml");

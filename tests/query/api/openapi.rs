@@ -21,6 +21,7 @@ const LEFT_OUT: &[&str] = &[
     "/ingester/shutdown",
     "/status/usage-stats",
     "/jaeger/api/metrics/",
+    "/jaeger/api/v3/spans",
 ];
 
 const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];

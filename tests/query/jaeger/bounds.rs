@@ -85,7 +85,7 @@ fn the_own_port_has_the_keys_and_the_certificate_of_the_http_port() {
     let ask = Ask { http: &http, grpc: &grpc, to: format!("https://{}", own_port(&server)) };
     let paths =
         PATHS.iter().filter_map(|(_, path, needs)| Some((path.strip_prefix("/jaeger")?, *needs)));
-    assert_eq!(paths.clone().count(), 15);
+    assert_eq!(paths.clone().count(), 16);
     let wrong: Vec<String> =
         paths.flat_map(|(path, needs)| ask.check(&keys, path, needs)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -126,6 +126,7 @@ fn limits_hold_and_cut_nothing_in_silence() {
     let none = get(&server, &format!("v3/trace-summaries?{hour}&query.searchDepth=4"));
     assert_eq!(none["summaries"], json!([]));
     assert_eq!(get(&server, "v3/capabilities")["search"]["withoutServiceName"], true);
+    refused(&server, &format!("v3/spans?{hour}"), 400, "span search is not supported");
     refused(&server, &format!("traces?operation={}", "a".repeat(10_000)), 400, "maximum size");
     let tags = |count| (0..count).map(|at| format!("&tag=a{at}:1")).collect::<String>();
     assert_eq!(get(&server, &format!("traces?{}", tags(50)))["data"], json!([]));
