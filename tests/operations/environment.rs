@@ -87,6 +87,10 @@ fn proxy_variables_mean_what_they_mean_in_go() {
     let remote = format!("0.0.0.0:{}", bucket.address.port());
     start(&remote, &[variable, ("no_proxy", &remote)]).assert(true, &[]);
     start(&remote, &[("ALL_PROXY", &url)]).assert(true, &["ALL_PROXY is ignored"]);
+    let lists = [variable, ("NO_PROXY", remote.as_str()), ("no_proxy", "other")];
+    start(&remote, &lists).assert(true, &["no_proxy is ignored"]);
+    let socks = format!("socks5://{proxy}");
+    start(&remote, &[("HTTP_PROXY", &socks)]).assert(true, &["SOCKS is not supported"]);
     let refused = start(&remote, &[variable, ("http_proxy", "http://127.0.0.1:1")]);
     refused.assert(false, &["http_proxy is ignored"]);
     refused.assert(false, &[&format!("proxy http://{proxy} in HTTP_PROXY"), "NO_PROXY", "blocked"]);

@@ -62,7 +62,7 @@ impl Proxies {
         {
             tracing::warn!("ALL_PROXY is ignored; set HTTPS_PROXY or HTTP_PROXY to use a proxy");
         }
-        let bypass = environment.first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        let bypass = preferred(environment, ["NO_PROXY", "no_proxy"]).map_or("", |(_, list)| list);
         Self { http, https, bypass: NoProxy::parse(bypass) }
     }
 
@@ -71,6 +71,21 @@ impl Proxies {
         let proxy = if url.scheme() == "https" { &self.https } else { &self.http };
         proxy.as_ref().filter(|_| !is_local(url) && !self.bypass.contains(url))
     }
+}
+
+/// Returns the name and the value of the first spelling of a variable that is set, and warns if the
+/// other differs. Go has long preferred the upper case, but its newer `x/net` prefers the lower one.
+fn preferred<'a>(
+    environment: &'a Environment,
+    [upper, lower]: [&'static str; 2],
+) -> Option<(&'static str, &'a str)> {
+    let Some(value) = environment.get(upper) else {
+        return Some((lower, environment.get(lower)?));
+    };
+    if environment.get(lower).is_some_and(|other| other != value) {
+        tracing::warn!("{lower} is ignored: {upper} is set to another value");
+    }
+    Some((upper, value))
 }
 
 /// Returns true for the addresses that mean another machine to a proxy.
@@ -92,13 +107,7 @@ fn address_of(url: &Url) -> Option<IpAddr> {
 
 impl Proxy {
     fn of(environment: &Environment, variables: [&'static str; 2]) -> Option<Self> {
-        let (variable, value) =
-            variables.into_iter().find_map(|name| Some((name, environment.get(name)?)))?;
-        // Go's standard library prefers the upper case, and its newer `x/net` the lower one.
-        let [_, lower] = variables;
-        if environment.get(lower).is_some_and(|other| other != value) {
-            tracing::warn!("{lower} is ignored: {variable} is set to another proxy");
-        }
+        let (variable, value) = preferred(environment, variables)?;
         let scheme = if value.contains("://") { "" } else { "http://" };
         let url = Url::parse(&format!("{scheme}{}", value.trim())).ok();
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));

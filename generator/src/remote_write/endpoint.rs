@@ -107,6 +107,13 @@ impl ClientSettings {
         {
             return Err(Error::invalid("oauth2: expected a client_id, and a URL as token_url"));
         }
+        let is_socks = |url: &SecretUrl| {
+            reqwest::Url::parse(url.expose())
+                .is_ok_and(|url| url.has_host() && url.scheme().starts_with("socks"))
+        };
+        if is_socks(&self.proxy_url) || self.oauth2.iter().any(|it| is_socks(&it.proxy_url)) {
+            return Err(Error::invalid("proxy_url: SOCKS is not supported; use an HTTP proxy"));
+        }
         self.http_headers.iter().try_for_each(headers::validate)
     }
 

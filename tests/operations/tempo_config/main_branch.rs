@@ -73,6 +73,11 @@ fn keys_that_must_not_be_ignored_are_refused_with_their_reason() {
     const NONE: &str = "overrides: {}";
     for (configuration, overrides, reason) in [
         ("storage: {trace: {backend: s3express}}", NONE, "general purpose bucket"),
+        (
+            "metrics_generator: {storage: {remote_write: [{url: 'http://a', proxy_url: 'socks5://b'}]}}",
+            NONE,
+            "SOCKS is not supported",
+        ),
         ("query_frontend: {search: {max_scanned_bytes: 5}}", NONE, "limit their time range"),
         ("", "overrides: {a: {max_metrics_scanned_bytes: 5}}", "limit their time range"),
         ("", "overrides: {a: {read: {query_budget: {mode: enabled}}}}", "budget of bytes"),
