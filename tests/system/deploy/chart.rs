@@ -318,3 +318,14 @@ fn the_migration_guide_verifies_the_values_of_both_tempo_charts() {
         assert!(printed.contains("the settings are valid"), "{chart}: {printed}");
     }
 }
+
+#[test]
+fn the_migration_guide_names_the_container_that_replaces_tempo() {
+    let guide = tests_dir().with_file_name("docs/guides/migrate-kubernetes.md");
+    let guide = std::fs::read_to_string(guide).unwrap();
+    let objects = render(&tools::program("helm"), &folder().join("examples/tempo.yaml"));
+    let container = &workloads(&objects)[0]["spec"]["template"]["spec"]["containers"][0];
+    let name = container["name"].as_str().unwrap();
+    let advice = format!(r#"change `container="tempo"` to `container="{name}"`"#);
+    assert!(guide.contains(&advice), "{advice}");
+}
