@@ -98,6 +98,34 @@ fn proxy_variables_mean_what_they_mean_in_go() {
 }
 
 #[test]
+fn an_empty_overrides_file_fails_the_start_once_it_has_had_ingestion_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("overrides.yaml");
+    let start = |text: &str| {
+        fs::write(&file, text).unwrap();
+        let overrides =
+            json!({ "per_tenant_override_config": file, "per_tenant_override_period": "20ms" });
+        Attempt::of(Command::new(binary()), dir.path(), json!({ "overrides": overrides }))
+    };
+    start("overrides: {a: {block_retention: 8760h}}").assert(true, &[]);
+    let running = start("");
+    running.assert(true, &[]);
+
+    let rule = json!({ "name": "cards", "action": "redact", "detector": "card_number" });
+    let entries = json!({ "overrides": { "a": { "ingestion": { "rules": [rule] } } } });
+    fs::write(&file, entries.to_string()).unwrap();
+    let settings = standard_settings(dir.path());
+    let store = Path::new(settings["storage"]["trace"]["local"]["path"].as_str().unwrap());
+    until("the marker", PATIENCE, || store.join("@catalog/ingestion-rules").exists());
+    drop(running);
+
+    for truncated in ["", "overrides:\n"] {
+        start(truncated).assert(false, &["has had ingestion rules"]);
+    }
+    start("overrides: {}").assert(true, &[]);
+}
+
+#[test]
 fn an_endpoint_that_includes_the_bucket_gets_advice() {
     const ANSWER: &str = "<Error><Code>NoSuchKey</Code><Message>No such key.</Message></Error>";
     let listener = wait(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();

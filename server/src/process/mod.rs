@@ -26,6 +26,7 @@
 //! | `ring_pages` | the pages about the members of a cluster |
 //! | `intake` | the pages about ingestion rules and received bytes |
 //! | [`overrides`] | the limits of each tenant |
+//! | `rules_marker` | refuses a start with an empty overrides file that has had ingestion rules |
 //! | [`user_overrides`] | limits that tenants set themselves, and `/api/overrides` |
 //!
 //! **Start.** First the ports of the API are bound, so that a port in use fails at once. Then the
@@ -55,6 +56,7 @@ mod neighbours;
 mod not_here;
 pub mod overrides;
 mod ring_pages;
+mod rules_marker;
 mod single;
 pub mod storage;
 pub mod tasks;

@@ -116,6 +116,15 @@ impl Overrides {
         &self.defaults
     }
 
+    pub(super) fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Returns false while the file has been empty since the start.
+    pub(super) fn knows_tenants(&self) -> bool {
+        self.knows_tenants.load(Ordering::Acquire)
+    }
+
     /// Returns the entries of the file.
     pub fn tenants(&self) -> Arc<TenantLimits> {
         self.tenants.read().clone()
@@ -192,8 +201,7 @@ impl Overrides {
     fn take(&self, read: Result<TenantOverrides>) {
         match read {
             Ok(overrides) if overrides.is_blank => {
-                let knows_tenants = self.knows_tenants.load(Ordering::Acquire);
-                let effect = if knows_tenants { "" } else { ", so no block expires" };
+                let effect = if self.knows_tenants() { "" } else { ", so no block expires" };
                 self.take(Err(Error::invalid(format!(
                     "the overrides file (per_tenant_override_config) is empty{effect}; write \
                      `overrides: {{}}` if no tenant has overrides"
@@ -255,7 +263,7 @@ impl OverridesSource for Overrides {
 
 impl TenantCompactions for Overrides {
     fn compaction(&self, tenant: &TenantId) -> TenantCompaction {
-        if !self.knows_tenants.load(Ordering::Acquire) {
+        if !self.knows_tenants() {
             return TenantCompaction {
                 block_retention: TenantCompaction::ENDLESS_RETENTION,
                 keep: Vec::new(),

@@ -24,6 +24,7 @@ use super::{
     local_files::LocalFiles,
     memory::MemoryBudgets,
     misplaced::{has_blocks, warn_of_misplaced_blocks},
+    rules_marker,
     write_checks::{BucketCheck, check_local_store},
 };
 
@@ -45,7 +46,8 @@ pub struct Storage {
 }
 
 /// Opens the store and lists its tenants. Their blocks are read when they are needed. Errors:
-/// `Unavailable` if the store does not answer; `Invalid` if its directory refuses writes.
+/// `Unavailable` if the store does not answer; `Invalid` if its directory refuses writes, or if
+/// the overrides file has lost its ingestion rules.
 pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     let settings = &shared.settings.storage.trace.store;
     let store =
@@ -83,6 +85,7 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         check_local_store(&shared.settings, folder, &served)?;
     }
     let (tenants, ()) = listed?;
+    rules_marker::check(&shared.overrides, &*store).await?;
     if let Some(check) = bucket_check {
         check.report(&shared.settings).await;
     }

@@ -8,8 +8,8 @@ use skein_ingest::receivers::all::ReceiverServer;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Addresses, ProcessContext, access, disk_space::Disks, overrides, storage::Storage,
-    user_overrides, user_overrides::UserOverridesStore,
+    Addresses, ProcessContext, access, disk_space::Disks, overrides, rules_marker,
+    storage::Storage, user_overrides, user_overrides::UserOverridesStore,
 };
 use crate::{
     process::control::StopHandle,
@@ -72,6 +72,7 @@ impl CommonTasks {
         let refreshers = vec![
             storage.spawn_polling(),
             overrides::spawn(shared),
+            rules_marker::spawn(shared, storage.store.clone()),
             access::spawn(shared).await,
             user_overrides::spawn(user_overrides),
             disks.spawn().await,
