@@ -55,6 +55,7 @@ metrics_generator:
 overrides:
   scoped:
     forwarder: {queue_size: 100}
+    metrics_generator: {processor: {service_graphs: {max_items: 500}}}
     read: {min_search_duration: 1h, query_budget: {mode: dry_run, rate: 5}}
   flat: {forwarder_workers: 2, ingestion_creation_grace_period: 5m, metrics_extrapolate: true}
 ";

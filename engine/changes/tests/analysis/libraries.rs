@@ -101,6 +101,17 @@ fn the_newest_conventions_name_the_interface_and_the_status_too() {
 }
 
 #[test]
+fn a_broker_without_an_address_is_named_by_its_system() {
+    for key in ["messaging.system.name", "messaging.system"] {
+        let changes = analyse(|second| {
+            let error = (second >= 800).then_some("timeout");
+            vec![span(1, "Buy", 0..20, error), call("send", error).with(key, "kafka")]
+        });
+        assert_eq!(only(&changes).id, "errors:host:kafka", "{key}");
+    }
+}
+
+#[test]
 fn a_database_that_drivers_name_in_different_ways_is_one_origin() {
     for (key, name, incidents) in [
         ("network.peer.address", "10.0.0.7", 1),
@@ -122,16 +133,18 @@ fn a_database_that_drivers_name_in_different_ways_is_one_origin() {
 
 #[test]
 fn a_prefetched_message_of_rabbitmq_waits_in_the_queue_of_its_routing_key() {
-    let changes = analyse(|second| {
-        let process = |id: u8, start: u64| {
-            let span = span(id, "process", start..start + 1, None)
-                .with("messaging.destination.name", "<default>")
-                .with("messaging.rabbitmq.destination.routing_key", "mails");
-            Stored { service: "mailer", kind: Kind::Consumer, parent: [2; 8], ..span }
-        };
-        let send = Stored { kind: Kind::Producer, ..span(2, "send", 0..2, None) };
-        let wait = if second >= 800 { 5000 } else { 5 };
-        vec![span(1, "POST /", 0..20, None), send, process(3, 3), process(4, wait)]
-    });
-    assert_eq!(only(&changes).origin.name, "mails");
+    for key in ["rabbitmq.destination.routing_key", "messaging.rabbitmq.destination.routing_key"] {
+        let changes = analyse(|second| {
+            let process = |id: u8, start: u64| {
+                let span = span(id, "process", start..start + 1, None)
+                    .with("messaging.destination.name", "<default>")
+                    .with(key, "mails");
+                Stored { service: "mailer", kind: Kind::Consumer, parent: [2; 8], ..span }
+            };
+            let send = Stored { kind: Kind::Producer, ..span(2, "send", 0..2, None) };
+            let wait = if second >= 800 { 5000 } else { 5 };
+            vec![span(1, "POST /", 0..20, None), send, process(3, 3), process(4, wait)]
+        });
+        assert_eq!(only(&changes).origin.name, "mails", "{key}");
+    }
 }
