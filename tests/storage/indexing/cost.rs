@@ -19,7 +19,6 @@ use skein_bucket::{
     chain::Traffic,
     slow::{Delay, SlowStore},
 };
-use skein_compact::jobs::TableLimits;
 use skein_engine::service::{
     SqlService,
     engine::{Engine, EngineSettings},
@@ -75,9 +74,9 @@ struct History {
 
 impl History {
     /// Writes a block every six hours, and one per hour on the last day.
-    async fn of_days(days: u64, habits: Habits) -> Self {
+    async fn of_days(days: u64) -> Self {
         let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
-        let indexer = Indexer::new(store.clone(), habits);
+        let indexer = Indexer::new(store.clone(), Habits::PLAIN);
         let mut blocks = Vec::new();
         indexer.clock.set((END - days * 24 * 3600) * SECOND);
         for hours_left in (1..=days * 24).rev().filter(|left| *left <= 24 || left % 6 == 0) {
@@ -98,12 +97,12 @@ impl History {
 
     fn of_three_days() -> &'static Self {
         static HISTORY: OnceLock<History> = OnceLock::new();
-        HISTORY.get_or_init(|| wait(Self::of_days(3, Habits::PLAIN)))
+        HISTORY.get_or_init(|| wait(Self::of_days(3)))
     }
 
     fn of_thirty_days() -> &'static Self {
         static HISTORY: OnceLock<History> = OnceLock::new();
-        HISTORY.get_or_init(|| wait(Self::of_days(30, Habits::PLAIN)))
+        HISTORY.get_or_init(|| wait(Self::of_days(30)))
     }
 
     /// Returns a copy of the store with further tenants. Each has an indexed block.
@@ -384,17 +383,14 @@ fn a_search_with_a_limit_opens_only_the_first_scan_batch() {
 
 #[test]
 fn names_and_counts_over_thirty_days_come_from_the_segments() {
-    // These blocks stand for full ones, which get rollup tables when they are indexed.
-    let habits = Habits { limits: |limits| limits.tables = TableLimits::ALWAYS, ..Habits::PLAIN };
-    let History { store, blocks } = wait(History::of_days(30, habits));
+    let History { store, blocks } = History::of_thirty_days();
     let spans = blocks.len() as u64 * (2 * TRACES + 1) - 1;
     for (query, expected) in [
         (Query::Values("resource.service.name"), 1),
         (Query::Metrics("{ } | count_over_time() by (resource.service.name)"), spans),
     ] {
-        let [cost, of_small_blocks] = [&store, &History::of_thirty_days().store]
-            .map(|store| cost(store.clone(), query, ALL_DAYS));
-        assert_eq!([cost.found, of_small_blocks.found], [expected; 2], "{query:?}");
+        let cost = cost(store.clone(), query, ALL_DAYS);
+        assert_eq!(cost.found, expected, "{query:?}");
         // Only the hours at the edges of the window are read from blocks.
         assert!(cost.blocks <= 4, "{query:?}: {cost:?}");
     }

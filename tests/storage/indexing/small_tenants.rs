@@ -19,7 +19,7 @@ use super::{
 use crate::support::{harness::wait, otlp};
 
 const DAYS: u64 = 30;
-/// The spans that arrive by noon and by midnight. The blocks are too unequal to be merged.
+/// The spans that arrive by noon and by midnight.
 const HALVES: [u64; 2] = [1_950, 60];
 const REQUESTS_MAX: usize = 400;
 
@@ -73,12 +73,14 @@ fn a_cold_month_of_counts_or_percentiles_takes_at_most_400_requests() {
             "{ } | count_over_time() by (resource.service.name)",
             "{ } | quantile_over_time(duration, .5, .99) by (name)",
         ] {
-            // Steps of whole hours, such as the default step of a month, read tables. Others may scan.
-            for step_seconds in [3 * 3_600, 1_800] {
+            // Steps of whole hours, such as the default step of a month, read the hour tables. Others may
+            // scan a day that has only one block, which takes fewer requests than a span table.
+            for step_seconds in [3 * 3_600_u64, 1_800, 600] {
                 let (answer, requests) = cold_panel(&world, query, step_seconds).await;
                 println!("{query}, step {step_seconds} s: {requests} requests");
                 assert!(requests <= REQUESTS_MAX, "{query}, step {step_seconds} s: {requests}");
-                assert!(step_seconds == 1_800 || answer.stats.row_groups == 0, "{query}");
+                let scanned_max = if step_seconds.is_multiple_of(3_600) { 0 } else { DAYS };
+                assert!(answer.stats.row_groups <= scanned_max, "{query}, step {step_seconds} s");
                 let total: f64 =
                     answer.series.iter().flat_map(|it| &it.samples).map(|it| it.value).sum();
                 assert!(

@@ -10,6 +10,7 @@
 //! | `segment_merge` | makes one segment of several, and cleans it of deletions |
 //! | `deletions` | the deletions of a job, and the order of the jobs that carry one out |
 //! | `calls` | writes a call table, and finds the targets of its links |
+//! | `span_table` | chooses the blocks of a span table |
 //! | `discarded` | writes the tables of the spans that downsampling discards |
 //! | `migration` | converts and completes the segments of earlier versions |
 //! | `reading` | opens and reads blocks, and records damage |
@@ -30,6 +31,7 @@ mod outcome;
 mod reading;
 mod remnant;
 mod segment_merge;
+mod span_table;
 mod suspects;
 #[cfg(test)]
 mod tests;

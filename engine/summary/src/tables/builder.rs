@@ -74,7 +74,7 @@ const PATCH_FACTOR: u64 = 5;
 /// The bounds of rollup tables.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TableLimits {
-    /// A smaller block is scanned until its segment is [final](Tables::is_final).
+    /// A smaller block is in no aggregated table until its segment is [final](Tables::is_final).
     pub block_spans_min: u64,
     /// A chunk with more rows per span is left out.
     pub rows_per_span_max: f64,

@@ -20,7 +20,7 @@ use skein_summary::{
     columns::ColumnsBuilder,
     names::NamesBuilder,
     substrings::add_substring_hashes,
-    tables::{CountedBlock, SpanTableBuilder, TableLimits, TablesBuilder},
+    tables::{CountedBlock, TableLimits, TablesBuilder},
     values::add_value_hashes,
 };
 
@@ -31,6 +31,7 @@ use crate::jobs::{
     computed,
     loading::load_all,
     reading::{GroupRows, bits_of, rows_in_group},
+    span_table::Admission,
 };
 
 /// The most ranges in the times of a block.
@@ -90,14 +91,16 @@ pub(super) async fn read(
         |it: &SurveyedBlock| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
     let wanted = members.iter().map(whole).collect();
     let mut frames = indexing.reads.row_groups(wanted, READS_AT_ONCE, load_all);
-    let mut spans = SpanTableBuilder::new(indexing.limits.tables, indexing.limits.job_bytes() / 6);
+    let metas: Vec<&BlockMeta> = members.iter().map(|it| &*it.meta).collect();
+    let admission = Admission::of(&metas, indexing.manifest, indexing.limits.tables, false);
+    let mut spans = admission.builder(indexing.limits.job_bytes() / 6);
     let batch_start = first_of_patch_batch(members, indexing.limits.tables);
     while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
         let hidden = rows_in_group(&source, group, &members[block].hidden);
         let SurveyedBlock { serial, ref meta, .. } = members[block];
         let decoded = computed(move || Ok((Arc::new(FrameAttributes::of(&frame)?), frame)));
         let (attributes, frame) = indexing.reads.checked(meta, decoded.await).await?;
-        let is_admitted = indexing.limits.tables.admit_to_span_table(meta);
+        let is_admitted = admission.admits(meta);
         let admitted = is_admitted.then(|| (meta.clone(), frame.fork(), attributes.clone()));
         // The span table is about half of the work, so it gets a thread of its own.
         let listed = computed(move || {

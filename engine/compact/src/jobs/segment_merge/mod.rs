@@ -108,6 +108,7 @@ pub(super) async fn run(
     let mut tables =
         Box::pin(tables::write(&segment_merge, runner.limits, now_unix_nano, &reads, &mut out))
             .await?;
+    tables.is_final = segment_merge.is_final(now_unix_nano);
     Box::pin(calls::write(&segment_merge, runner.limits.tables, &reads, &mut tables, &mut out))
         .await?;
     Box::pin(spans::write(&segment_merge, runner.limits, &reads, &mut tables, &mut out)).await?;
@@ -129,7 +130,6 @@ pub(super) async fn run(
     }
     let corrections = rollups::keep_corrections(readers[0], manifest, &mut out).await?;
     let corrected = corrections.map(|_| inputs[0].hides.clone()).unwrap_or_default();
-    tables.is_final = segment_merge.is_final(now_unix_nano);
 
     let (serials, dropped) = (union(&inputs, |it| &it.serials), union(&inputs, |it| &it.dropped));
     tables.after_late_spans = tables.directory.is_some()

@@ -11,16 +11,14 @@ use skein_catalog::{
     ranges::Ranges,
     segment::{IndexedBlock, SegmentWriter},
 };
-use skein_summary::{
-    attributes::FrameAttributes,
-    tables::{SpanBatch, SpanTableBuilder},
-};
+use skein_summary::{attributes::FrameAttributes, tables::SpanBatch};
 
 use super::{SegmentMerge, tables::is_one_of_many};
 use crate::jobs::{
     JobLimits, computed,
     loading::load_all,
     reading::{BlockReads, GroupRows},
+    span_table::Admission,
 };
 
 /// With two, the next row group is read while the present one is worked on.
@@ -39,7 +37,8 @@ pub(super) async fn write(
     tables: &mut Tables,
     out: &mut SegmentWriter,
 ) -> Result<()> {
-    let mut builder = SpanTableBuilder::new(limits.tables, limits.job_bytes() / 3);
+    let admission = admission_of(merge, limits, tables.is_final);
+    let mut builder = admission.builder(limits.job_bytes() / 3);
     let (mut copied, mut copied_spans) = (BTreeMap::<u64, Vec<Range<u64>>>::new(), 0);
     let (mut fetches, mut largest) = (Vec::new(), 1);
     for (input, batch) in reusable_batches(merge).await? {
@@ -68,8 +67,8 @@ pub(super) async fn write(
             let all: Ranges = std::iter::once(0..block.meta.total_spans).collect();
             let rows =
                 all.without(&Ranges::from_iter(copied.remove(&block.serial).unwrap_or_default()));
-            let is_admitted = limits.tables.admit_to_span_table(&block.meta)
-                || is_one_of_many(merge, &block.meta, &limits);
+            let is_admitted =
+                admission.admits(&block.meta) || is_one_of_many(merge, &block.meta, &limits);
             if rows.is_empty() || segment.dropped.contains(block.serial) || !is_admitted {
                 continue;
             }
@@ -107,6 +106,15 @@ pub(super) async fn write(
     tables.is_partial |= is_partial && table.spans > copied_spans;
     tables.spans = Some(table);
     Ok(())
+}
+
+fn admission_of(merge: &SegmentMerge<'_>, limits: JobLimits, is_final: bool) -> Admission {
+    let mut metas = Vec::new();
+    for (segment, list) in &merge.inputs {
+        let stored = list.blocks.iter().filter(|block| segment.stores(block.serial));
+        metas.extend(stored.map(|block| &*block.meta));
+    }
+    Admission::of(&metas, merge.manifest, limits.tables, is_final)
 }
 
 /// Returns the batches to copy, each with the position of its input.

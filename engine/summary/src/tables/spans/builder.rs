@@ -167,6 +167,11 @@ impl SpanTableBuilder {
         }
     }
 
+    /// Lets the table take `bytes` more than its fraction of the blocks.
+    pub fn add_budget(&mut self, bytes: u64) {
+        self.budget_bytes += bytes as f64;
+    }
+
     /// Adds row group `group` of a block. `frame` must have all its rows and columns.
     /// Errors: `Data`, `Internal`.
     pub fn add_frame(
