@@ -434,6 +434,12 @@ impl IndexSegment {
         self.is_cut && self.stage_nanos == 0
     }
 
+    /// Returns true if it may have lost downsampled blocks. Their spans are in no table, so the discarded and
+    /// the retained spans of its times may add up to too few.
+    pub fn may_lack_retained_spans(&self) -> bool {
+        self.stage_nanos > 0 && (self.is_cut || !self.uncounted.is_empty())
+    }
+
     /// Returns true if indexing its blocks again would turn exact counts into estimates.
     pub fn is_irreplaceable(&self) -> bool {
         self.counts_downsampled() || self.has_weights || self.has_discarded_tables()

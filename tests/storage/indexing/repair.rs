@@ -445,6 +445,8 @@ fn a_lost_block_costs_only_its_own_counts() {
         remove(&world, folders.first().unwrap()).await;
         process.run_indexing().await;
         assert_eq!((world.counts().await.values().sum::<f64>(), process.metric(LOST)), (90., 1.));
+        let (_, is_exact) = world.daily("{ } | count_over_time()").await;
+        assert!(!is_exact, "the answer must say that it lacks the retained spans");
         for (path, bytes) in backup {
             world.store.put(&Path::parse(path).unwrap(), bytes.into()).await.unwrap();
         }

@@ -100,9 +100,11 @@ impl DiscardedScan {
         with_weights
             .extend(accounted.into_iter().filter(|it| part.taken.contains_key(&it.block.serial)));
         let mut inexact = times_of(&with_weights);
-        // An orphaned table may have spans of which no trace was retained.
-        for segment in within.iter().filter(|segment| segment.totals.blocks > 0) {
-            if DiscardedBy::ALL.into_iter().any(|by| is_orphaned(segment, by, part)) {
+        for segment in &within {
+            // An orphaned table may have spans of which no trace was retained.
+            let has_orphaned_table = segment.totals.blocks > 0
+                && DiscardedBy::ALL.into_iter().any(|by| is_orphaned(segment, by, part));
+            if has_orphaned_table || segment.may_lack_retained_spans() {
                 inexact = inexact.with(&segment.times);
             }
         }

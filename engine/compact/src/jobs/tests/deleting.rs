@@ -339,6 +339,7 @@ async fn a_value_goes_although_an_older_trace_with_it_was_downsampled_away() {
             let left = world.objects_with(secret(FIRST).as_bytes()).await;
             assert_eq!(left, [], "{action:?}, patched: {is_patched}");
             // After the last rule, no table counts the discarded spans.
+            world.assert_gap_at(old);
             world.sent.retain(|span| span.0 >= 20 && is_patched);
             world.sent.extend((action != Action::Delete).then_some((8, 1, now)));
             world.assert_exact().await;

@@ -245,6 +245,11 @@ async fn single_kept_traces_stay_until_they_run_out() {
         world.visible_spans().await.iter().map(|span| span.0).collect()
     };
     assert_eq!(traces(&world).await, [7, 250].into());
+    // The other spans have outlived all rules, so not even their counts may stay.
+    let (kept, expired): (Vec<Sent>, Vec<Sent>) =
+        world.sent.iter().copied().partition(|span| [7, 250].contains(&span.0));
+    assert_eq!(world.counts().await, per_minute(kept));
+    expired.into_iter().for_each(|span| world.assert_gap_at(span));
     assert!(world.manifest.segments.iter().all(|segment| segment.has_gaps));
     let downsampled = world.manifest.segments[1].clone();
     assert_eq!(downsampled.kept_until_unix_nano, Some(now + DAY));

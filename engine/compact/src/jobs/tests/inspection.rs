@@ -112,6 +112,16 @@ impl Jobs {
         assert_eq!(self.counts().await, per_minute(self.sent.iter().copied()));
     }
 
+    /// Checks the facts by which a metrics query reports that it lacks `span`.
+    pub(super) fn assert_gap_at(&self, span: Sent) {
+        let second = span.2 / SECOND;
+        let mut segments = self.manifest.segments.iter();
+        assert!(segments.any(|it| it.has_gaps && it.times.contains(second)), "{span:?}");
+        for by in DiscardedBy::ALL {
+            assert!(self.manifest.unaccounted_seconds(by).contains(second), "{span:?}, {by:?}");
+        }
+    }
+
     /// Returns the objects of the manifest, its segments and their blocks that have `wanted`, unpacked.
     pub(super) async fn objects_with(&self, wanted: &[u8]) -> Vec<Path> {
         let mut paths = vec![manifest_path(&tenant())];
