@@ -305,6 +305,9 @@ pub struct DiscardedTables {
     /// The [origins](crate::segment::IndexedBlock::origin) of these blocks. Earlier versions did not record them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub origins: Ranges,
+    /// The origins whose counts a merge has left out, because they were [orphaned](Self::is_orphaned).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub omitted: Ranges,
     /// The [`Manifest::rollup_attributes`] with which they were counted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
@@ -619,9 +622,12 @@ impl Manifest {
                         || tables.origins().meets(&later_stages)
                             && segment.times.meets(&lost_seconds))
             };
+            let tables = segment.discarded_tables(by);
+            let lacks_restored_origin = tables.is_some_and(|it| it.omitted.meets(&intact));
             lacks_tables
                 || is_remnant_with_gaps
-                || segment.discarded_tables(by).is_some_and(is_mixed)
+                || lacks_restored_origin
+                || tables.is_some_and(is_mixed)
         };
         let unaccounted = self.segments.iter().filter(is_unaccounted);
         unaccounted.flat_map(|segment| segment.times.ranges().to_vec()).collect()

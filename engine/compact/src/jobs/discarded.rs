@@ -75,10 +75,14 @@ impl DiscardedWriter<'_> {
         let mut inputs: Vec<_> =
             inputs.iter().filter_map(|&it| Some((it, it.segment.discarded_tables(by)?))).collect();
         let serials = inputs.iter().fold(Ranges::default(), |all, (_, own)| all.with(&own.serials));
+        let mut omitted =
+            inputs.iter().fold(Ranges::default(), |all, (_, own)| all.with(&own.omitted));
         // Orphaned counts would make the others useless. Their serials stay, or the blocks of earlier stages
-        // would look uncounted. Only a rollback of the whole manifest makes an origin intact again.
+        // would look uncounted. A restore may bring their origins back, so these are recorded.
         if inputs.iter().any(|(_, own)| !own.is_orphaned(intact)) {
-            inputs.retain(|(_, own)| !own.is_orphaned(intact));
+            for (_, orphan) in inputs.extract_if(.., |(_, own)| own.is_orphaned(intact)) {
+                omitted = omitted.with(orphan.origins());
+            }
         }
         let Some((_, newest)) = inputs.last() else { return Ok(None) };
         let mut builder = self.builder(by, &newest.attributes);
@@ -108,7 +112,7 @@ impl DiscardedWriter<'_> {
             builder.write_chunks(self.out);
             self.out.drain().await?;
         }
-        self.finish(builder, serials, origins).await.map(Some)
+        Ok(Some(DiscardedTables { omitted, ..self.finish(builder, serials, origins).await? }))
     }
 
     fn builder(&self, by: DiscardedBy, attributes: &[String]) -> DiscardedBuilder {

@@ -160,6 +160,7 @@ impl DiscardedBuilder {
             directory: self.tables.write_directory(out)?,
             serials,
             origins,
+            omitted: Ranges::default(),
             attributes: self.attributes,
         })
     }

@@ -166,6 +166,29 @@ async fn without_its_origin_a_downsampled_block_is_read_with_weights() {
 }
 
 #[tokio::test]
+async fn an_origin_that_returns_after_a_merge_has_dropped_its_counts_is_read_with_weights() {
+    for stages in [&[0.5][..], &[0.5, 0.25]] {
+        let mut world = Jobs::new().await;
+        world.add(&traces(1..41)).await;
+        world.add(&traces(41..81)).await;
+        for (stage, &number) in (1..).zip(stages) {
+            world.downsample(stage * DAY, &rules(number)).await;
+        }
+        for is_cut in [true, false] {
+            let mut manifest = world.manifest.clone();
+            Arc::make_mut(&mut manifest.segments[0]).is_cut = is_cut;
+            world.set_manifest(manifest).await;
+            // The second merge must not forget what the first one has dropped.
+            let count = world.manifest.segments.len();
+            world.merge_segments(2 * stages.len()..count).await;
+        }
+        let retained = world.expected(stages[stages.len() - 1]);
+        let estimate: f64 = retained.iter().map(|(_, sample_rate)| sample_rate.weight()).sum();
+        assert_eq!(world.counts().await.values().sum::<f64>(), estimate, "{stages:?}");
+    }
+}
+
+#[tokio::test]
 async fn names_of_downsampled_blocks_are_not_listed_and_a_spent_segment_sheds_them() {
     let mut world = Jobs::with_traces().await;
     world.merge_stages().await;
