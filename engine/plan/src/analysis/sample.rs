@@ -176,6 +176,7 @@ impl Sampler {
         let mut traces: Vec<KeptTrace> = Vec::new();
         let mut ids: Vec<Vec<[u8; 16]>> = Vec::new();
         let mut memory = Vec::new();
+        let mut is_downsampled = false;
         for sampler in samplers {
             let chosen = sampler.choose(at_once).await?;
             let mut shared_numbers = Vec::new();
@@ -193,10 +194,15 @@ impl Sampler {
                 traces.push(trace);
             }
             memory.push(chosen.memory);
+            is_downsampled |= chosen.is_downsampled;
         }
         traces.sort_unstable_by_key(|trace| (trace.piece, trace.group, trace.rows.start, trace.id));
         traces.dedup_by_key(|trace| (trace.piece, trace.id));
-        Ok((first.load_all(&pieces, traces, at_once).await?, ids))
+        let mut spans = first.load_all(&pieces, traces, at_once).await?;
+        if is_downsampled {
+            spans.set_downsampled();
+        }
+        Ok((spans, ids))
     }
 
     /// Searches the pieces, and returns the traces with the lowest ranks.
