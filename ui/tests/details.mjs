@@ -123,11 +123,12 @@ test("from the models to a call, whose conversation is only text", async () => {
   await talk.getByText("Result of weather").waitFor();
   await talk.getByText("It rains.").waitFor();
   assert.equal(await talk.getByText(MARKUP).count(), 0);
-  await talk.getByText("3 messages repeated from the previous call").click();
+  await talk.getByText("Messages from earlier calls are omitted").waitFor();
+  await row("chat first").click();
   await talk.getByText(MARKUP).waitFor();
   assert.equal(await page.locator("main img").count(), 0);
   await row("chat silent").click();
-  await talk.getByText("This span has no messages").waitFor();
+  await talk.getByText("This call adds no messages").waitFor();
   await page.getByRole("link", { name: "Read the whole conversation" }).click();
   await page.getByRole("region", { name: "Turn 1" }).getByText("It rains.").waitFor();
 });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { UNUSED } from "../app/models/usage.ts";
-import { holdersOf, previousCall, summed } from "../app/trace/calls.ts";
+import { onlyCall, summed } from "../app/trace/calls.ts";
 import { originOf } from "../app/trace/failures.ts";
 import { type Link, lookedUp, sidesOf, verbOf, waitText } from "../app/trace/links.ts";
 import { analysed } from "../app/trace/loaded.ts";
@@ -72,12 +72,10 @@ test("a row has the tokens of its call, or the sum of all calls that it stands f
 });
 
 test("the messages of a call may be on its wrapper, but not on a span with other calls", () => {
-  const { calls, spans, tree } = agent();
-  assert.deepEqual(holdersOf(calls, tree, 2), [2, 1]);
-  assert.deepEqual(holdersOf(calls, tree, 3), [3]);
+  const { calls, tree } = agent();
   assert.deepEqual(
-    [1, 2, 3, 7].map((span) => previousCall(calls, spans, tree, span)),
-    [-1, -1, 2, 6],
+    [0, 1, 2, 3].map((span) => onlyCall(calls, tree, span)),
+    [undefined, 2, 2, 3],
   );
 });
 

@@ -1,28 +1,53 @@
-// A part of a message, and the notes on what a sender has left out. The panel of a span and a conversation share them.
+// Messages, and the notes on what a sender has left out. The panel of a span and a conversation share them.
 
+import type { Event } from "../ask/otlp.ts";
 import { count } from "../time.ts";
 import { Long } from "../trace/long.tsx";
 import { LABEL_MAX } from "../trace/spans.ts";
-import type { Part } from "./messages.ts";
+import type { Message } from "./conversations.ts";
 
 const TEXT_SHOWN = 1200;
 
-const CAPTIONS: Record<Part["kind"], string> = {
+const CAPTIONS: Record<Message["kind"], string> = {
   text: "",
   reasoning: "Reasoning",
-  call: "Calls",
-  result: "Result",
+  tool_call: "Calls",
+  tool_result: "Result",
   raw: "Truncated or invalid JSON, shown as received",
-  other: "Non-text content",
+  media: "Non-text content",
 };
 
-export function Said({ part: { kind, text, tool } }: { part: Part }) {
+/** Whether an attribute holds messages. Only the server reads them, and the panel folds them away. */
+export function isMessageKey(key: string): boolean {
+  return /^gen_ai\.(system_instructions|(in|out)put\.messages)$|^(gen_ai\.(prompt|completion)|llm\.(in|out)put_messages)\.\d/.test(
+    key,
+  );
+}
+
+export function isMessageEvent({ name = "", attributes = [] }: Event): boolean {
+  return /^gen_ai\.(choice|\w+\.message)$/.test(name) || attributes.some(({ key }) => isMessageKey(key));
+}
+
+export function Messages({ messages, heading: Heading }: { messages: Message[]; heading: "h3" | "h4" }) {
+  return (
+    <>
+      {messages.map((message) => (
+        <article key={message.position} class={message.isOutput ? "answer" : ""}>
+          <Heading>{message.role.slice(0, LABEL_MAX)}</Heading>
+          <Said {...message} />
+        </article>
+      ))}
+    </>
+  );
+}
+
+function Said({ kind, text, toolName: tool }: Message) {
   return (
     <div class={`said-${kind}`}>
       {kind !== "text" && (
         <p class="soft">
           {CAPTIONS[kind]}
-          {kind === "result" && tool && " of"} {tool && <b>{tool.slice(0, LABEL_MAX)}</b>}
+          {kind === "tool_result" && tool && " of"} {tool && <b>{tool.slice(0, LABEL_MAX)}</b>}
         </p>
       )}
       <p class="words" dir="auto">
@@ -32,7 +57,7 @@ export function Said({ part: { kind, text, tool } }: { part: Part }) {
   );
 }
 
-/** `of` is the subject with its verb, such as "This span has". */
+/** `of` is the subject with its verb, such as "These calls have". */
 export function NoMessages({ of }: { of: string }) {
   return (
     <p class="quiet">

@@ -7,22 +7,12 @@ import { open, place, usePlace, useRange } from "../place.ts";
 import { clock, count, duration } from "../time.ts";
 import { LABEL_MAX } from "../trace/spans.ts";
 import { go, print } from "../url.ts";
-import { type Call, conversationById, type Message, type Turn, usageOfTotals } from "./conversations.ts";
-import type { Part } from "./messages.ts";
-import { Dropped, NoMessages, Said } from "./said.tsx";
+import { type Call, conversationById, type Turn, usageOfTotals } from "./conversations.ts";
+import { Dropped, Messages, NoMessages } from "./said.tsx";
 import { callsText, usageText } from "./usage.ts";
 
 /** The calls that are drawn before the reader asks for more. */
 const CALLS_SHOWN = 200;
-
-const KINDS: Record<Message["kind"], Part["kind"]> = {
-  text: "text",
-  reasoning: "reasoning",
-  tool_call: "call",
-  tool_result: "result",
-  media: "other",
-  raw: "raw",
-};
 
 export function Transcript({ id }: { id: string }) {
   const back = go(usePlace(), "models");
@@ -103,7 +93,7 @@ function Step({ call, trace }: { call: Call; trace: string }) {
   const { spanId, model, durationNanos, errors, error, droppedAttributes, messages, failedTools } = call;
   return (
     <>
-      <Messages messages={messages.filter(({ isOutput }) => !isOutput)} />
+      <Messages messages={messages.filter(({ isOutput }) => !isOutput)} heading="h4" />
       <p class="soft">
         <a class="link" href={traceHref(trace, spanId)}>
           {model?.slice(0, LABEL_MAX) || "Unknown model"}
@@ -111,7 +101,7 @@ function Step({ call, trace }: { call: Call; trace: string }) {
         , {duration(durationNanos)}, {usageText(usageOfTotals(call))}. <Dropped attributes={droppedAttributes} />
       </p>
       {errors > 0 && <p class="bad">The call failed{error && `: ${error}`}</p>}
-      <Messages messages={messages.filter(({ isOutput }) => isOutput)} />
+      <Messages messages={messages.filter(({ isOutput }) => isOutput)} heading="h4" />
       {failedTools.map((tool) => (
         <p key={tool.spanId} class="bad">
           <a class="link" href={traceHref(trace, tool.spanId)}>
@@ -119,19 +109,6 @@ function Step({ call, trace }: { call: Call; trace: string }) {
           </a>{" "}
           failed{tool.error && `: ${tool.error}`}
         </p>
-      ))}
-    </>
-  );
-}
-
-function Messages({ messages }: { messages: Message[] }) {
-  return (
-    <>
-      {messages.map(({ position, role, kind, text, toolName, isOutput }) => (
-        <article key={position} class={isOutput ? "answer" : ""}>
-          <h4>{role.slice(0, LABEL_MAX)}</h4>
-          <Said part={{ kind: KINDS[kind], text, tool: toolName ?? "" }} />
-        </article>
       ))}
     </>
   );

@@ -7,8 +7,6 @@ import { LABEL_MAX, type Spans } from "./spans.ts";
 import type { Tree } from "./tree.ts";
 
 export const CALLS_MAX = 50_000;
-/** Spans above a call that may hold its messages: another library's span for the same request, and a framework's. */
-const WRAPPERS_MAX = 2;
 
 export interface Call {
   model: string;
@@ -58,23 +56,8 @@ export function summed(bySpan: Map<number, Call>, tree: Tree): Calls {
   return { bySpan, sums, total, isCut: false };
 }
 
-/** Returns the spans that may hold the messages of a call: its own, then those above that have no other call. */
-export function holdersOf({ sums }: Calls, tree: Tree, call: number): number[] {
-  const holders = [call];
-  for (let at = call; holders.length <= WRAPPERS_MAX && tree.parent[at] !== at; at = tree.parent[at]) {
-    if (sums.get(tree.parent[at])?.calls !== sums.get(call)?.calls) break;
-    holders.push(tree.parent[at]);
-  }
-  return holders;
-}
-
-/** Returns the last call that started before a span, or -1. Calls below the span are not earlier ones. */
-export function previousCall({ bySpan }: Calls, spans: Spans, tree: Tree, span: number): number {
-  const isBefore = (one: number, other: number) => (spans.start[one] - spans.start[other] || one - other) < 0;
-  let previous = -1;
-  for (const call of bySpan.keys()) {
-    const isBelow = call >= span && call < tree.after[span];
-    if (!isBelow && isBefore(call, span) && (previous < 0 || isBefore(previous, call))) previous = call;
-  }
-  return previous;
+/** Returns the only call in the sub-tree of a span. A framework's span often has the messages of the call below it. */
+export function onlyCall({ bySpan, sums }: Calls, tree: Tree, span: number): number | undefined {
+  if (sums.get(span)?.calls !== 1) return undefined;
+  return [...bySpan.keys()].find((call) => call >= span && call < tree.after[span]);
 }

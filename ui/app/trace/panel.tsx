@@ -5,8 +5,7 @@ import { sql } from "../ask/api.ts";
 import { type AnyValue, type Found, hexId, type KeyValue, valueText } from "../ask/otlp.ts";
 import { percentile, text, time, weighted } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
-import { conversationOf, isEmpty, isMessageEvent, isMessageKey } from "../models/messages.ts";
-import { Dropped } from "../models/said.tsx";
+import { Dropped, isMessageEvent, isMessageKey } from "../models/said.tsx";
 import { Copy } from "../parts/copy.tsx";
 import { useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
@@ -84,8 +83,7 @@ function Single(props: Props) {
   const failure = loaded.failures.get(span);
   const code = failure?.code ? `Failed with ${failure.code}` : failure && "Failed, without a message or a status code";
   const status = it && (it.span.status?.message || failure?.message || code);
-  const talk = useMemo(() => it && conversationOf(it.span), [it]);
-  const isSaid = ({ key }: KeyValue) => talk !== undefined && !isEmpty(talk) && isMessageKey(key);
+  const isSaid = ({ key }: KeyValue) => isMessageKey(key);
   const isBelow = ({ value }: KeyValue) => stacks.has(valueText(value));
   const said = it?.span.attributes?.filter(isSaid) ?? [];
   // A logged warning is usually the reason why the span was selected, so it comes first.
@@ -113,7 +111,7 @@ function Single(props: Props) {
         </p>
       )}
       {problem && <p class="notice bad">{problem}</p>}
-      {it && talk && (
+      {it && (
         <>
           {hasWarning && <Events it={it} isBelow={isBelow} />}
           {Boolean(it.span.droppedAttributesCount) && (
@@ -121,7 +119,7 @@ function Single(props: Props) {
               <Dropped attributes={it.span.droppedAttributesCount} />
             </p>
           )}
-          <CallOfModel loaded={loaded} span={span} it={it} own={talk} />
+          <CallOfModel loaded={loaded} span={span} hasMessages={said.length > 0} />
           <LinksOfSpan loaded={loaded} span={span} it={it} />
           <Attributes
             title="Attributes"
@@ -170,7 +168,7 @@ function Single(props: Props) {
   );
 }
 
-/** The attributes that the conversation shows. They may be thousands, so they are drawn only on request. */
+/** The attributes with messages. They may be thousands, so they are drawn only on request. */
 function AsSent({ attributes }: { attributes: KeyValue[] }) {
   const [isOpen, setOpen] = useState(false);
   return (
