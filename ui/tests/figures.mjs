@@ -240,6 +240,12 @@ test("a selection of any search is compared with the other matches, and an absen
   await page.getByText(`${slow} spans in ${slow} traces`).waitFor();
 });
 
+/** Returns the operation and the difference of each row in the comparison of two traces. */
+async function differencesOfTraces() {
+  const rows = await rowsOf("Trace differences");
+  return rows.map((row) => [row["Service and operation"].text, row.Difference.text]);
+}
+
 test("a comparison of two traces blames only the critical path", async () => {
   const span = (name, start, end) => ({ parent: 0, service: "batch", name, kind: 1, start, end });
   const trace = (query, calls) => ({
@@ -255,6 +261,44 @@ test("a comparison of two traces blames only the critical path", async () => {
   await send(server.receiver, [otlp(roll, [slow, usual])]);
   await open(`trace/${slow.traceId}`, { vs: usual.traceId });
   await page.getByRole("heading", { name: "300 ms longer than the other, most of it in query" }).waitFor();
+  assert.deepEqual(await differencesOfTraces(), [
+    ["batch run", "+300 ms"],
+    ["prefetch", "+1.76 s"],
+    ["query", "+300 ms"],
+  ]);
+});
+
+test("a comparison keeps calls apart by the targets that both traces have, and a trace has its edges", async () => {
+  const call = (host, start, end) => ({
+    parent: 0,
+    service: "quotes",
+    name: "GET",
+    kind: CLIENT,
+    start,
+    end,
+    attributes: { "server.address": host },
+  });
+  const trace = (quote, replica) => ({
+    start: START - 60 * MINUTE,
+    traceId: roll.hex(32),
+    spans: [
+      { parent: -1, service: "quotes", name: "quote", kind: SERVER, start: 0, end: quote + 80 },
+      call("carrier", 1, quote + 1),
+      call(replica, quote + 10, quote + 30),
+      { parent: 0, service: "ledger", name: "book", kind: SERVER, start: quote + 35, end: quote + 75 },
+    ],
+  });
+  const slow = trace(420, "pay-a");
+  const usual = trace(20, "pay-b");
+  await send(server.receiver, [otlp(roll, [slow, usual])]);
+  await open(`trace/${slow.traceId}`, { vs: usual.traceId });
+  await page.getByRole("heading", { name: "400 ms longer than the other, most of it in GET carrier" }).waitFor();
+  assert.deepEqual(await differencesOfTraces(), [
+    ["quotes quote", "+400 ms"],
+    ["GET carrier", "+400 ms"],
+  ]);
+  await open(`trace/${slow.traceId}`, { view: "services" });
+  await page.locator(".graph .service", { hasText: /ledger40 ms/ }).waitFor();
 });
 
 test("a map whose connection is cut shows no figures, and the true ones after a retry", async () => {

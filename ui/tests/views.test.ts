@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { tableFromArrays, tableToIPC } from "@uwdata/flechette";
+import type { Row } from "../app/ask/api.ts";
 import { around, boxes, merged, ofWays } from "../app/flame/tree.ts";
 import { exporter, reached } from "../app/home/welcome.tsx";
 import { mean, read } from "../app/metrics/data.ts";
@@ -16,8 +17,8 @@ import { linesOf } from "../app/sql/series.ts";
 import { withTimes } from "../app/sql/statement.ts";
 import { markText, period, stepOf, timeMarks } from "../app/time.ts";
 import { assigned } from "../app/trace/colours.ts";
-import { differing, mergedSides, pairsOf, workText } from "../app/trace/compare.ts";
-import { callsOf, groupsOf } from "../app/trace/groups.ts";
+import { differing, pairOf, workText } from "../app/trace/compare.ts";
+import { groupsOf } from "../app/trace/groups.ts";
 import type { Spans } from "../app/trace/spans.ts";
 import { treeOf } from "../app/trace/tree.ts";
 import { originAfter, parse } from "../app/url.ts";
@@ -67,47 +68,19 @@ test("ways of many traces become one tree, whatever their order", () => {
   assert.equal(nodes[0].children[0].children[0].name, "query");
 });
 
-test("two traces are compared by the way to each operation", () => {
-  const [slow, usual] = [shop(40), shop(1)].map((spans) => merged(spans, treeOf(spans)));
-  const pairs = pairsOf(slow, usual);
-  const query = pairs.find(({ own }) => own?.name === "SELECT");
-  assert.deepEqual([query?.own?.spans, query?.other?.spans, query?.longer], [40, 1, 390e6]);
-  const other = spansOf([
-    [0, "web", "POST /", 0, 5],
-    [1, "mail", "send", 1, 2],
-  ]);
-  const gone = pairsOf(usual, merged(other, treeOf(other)));
-  assert.ok(gone.some(({ own, other }) => own === null && other?.name === "send"));
-  assert.equal(differing(pairs, 0.5).length, 3);
-  assert.equal(differing(pairsOf(usual, usual), 0.5).length, 3, "without a difference all rows are there");
-});
-
-test("a comparison keeps calls apart by the targets that both traces have", () => {
-  const side = (quote: number, replica: string) => {
-    const spans = spansOf([
-      [0, "web", "POST /", 0, 500],
-      [1, "web", "GET", 1, quote],
-      [1, "web", "GET", 450, 20],
-    ]);
-    return {
-      spans,
-      tree: treeOf(spans),
-      targets: new Map([
-        [1, "carrier"],
-        [2, replica],
-      ]),
-    };
-  };
-  const [slow, usual] = mergedSides(side(420, "pay-a"), side(20, "pay-b"));
-  assert.deepEqual(
-    pairsOf(slow, usual)
-      .slice(1)
-      .map(({ own, other, longer }) => [own?.name, other?.name, longer]),
+test("a comparison lists the call paths that differ, below their parents", () => {
+  const paths = (query: number) =>
     [
-      ["GET carrier", "GET carrier", 400e6],
-      ["GET", "GET", 0],
-    ],
+      { name: "POST /", depth: 0, longer: 0 },
+      { name: "GET", target: "url.full=ann:secret@carrier", depth: 1, longer: 0 },
+      { name: "SELECT", depth: 2, longer: query },
+      { name: "send", depth: 1, longer: query / 100 },
+    ].map((row) => pairOf({ target: null, ...row } as Row));
+  assert.deepEqual(
+    differing(paths(390e6), 0.5).map(({ name }) => name),
+    ["POST /", "GET carrier", "SELECT"],
   );
+  assert.equal(differing(paths(0), 0.5).length, 4, "without a difference all rows are there");
 });
 
 test("extra time names the operations that matter, and none if the selection is not slower", () => {
@@ -135,15 +108,10 @@ test("a service keeps its colour between traces, and shares it with none of the 
   assert.deepEqual(assigned([..."abc"], known), first);
 });
 
-test("operations and calls of a trace", () => {
+test("operations of a trace", () => {
   const spans = shop(5);
   const query = groupsOf(spans).find(({ name }) => name === "SELECT");
   assert.deepEqual([query?.spans, query?.total], [5, 50e6]);
-  const { pairs } = callsOf(spans, treeOf(spans));
-  assert.deepEqual(
-    pairs.map(({ client, server, calls, p95 }) => [client, server, calls, p95]),
-    [["web", "pricing", 1, 54e6]],
-  );
 });
 
 test("services stand right of their callers, and no two on the same place", () => {
@@ -169,12 +137,13 @@ test("services stand right of their callers, and no two on the same place", () =
 });
 
 test("one span beside many shows its number", () => {
-  assert.equal(workText(402, 402 * 8.7e6, 1), "402 × 8.7 ms");
-  assert.equal(workText(1, 7.6e6, 402), "1 × 7.6 ms");
-  assert.equal(workText(1, 7.6e6, 1), "7.6 ms");
-  assert.equal(workText(2, 441e6, 2), "441 ms in 2 spans");
-  assert.equal(workText(2, 441e6, 1, 423e6), "441 ms in 2 spans");
-  assert.equal(workText(0, 0, 3), "none");
+  const work = (spans: number, critical = 0, longest = 0) => ({ spans, total: critical, critical, longest });
+  assert.equal(workText(work(402, 402 * 8.7e6), work(1)), "402 × 8.7 ms");
+  assert.equal(workText(work(1, 7.6e6), work(402)), "1 × 7.6 ms");
+  assert.equal(workText(work(1, 7.6e6), work(1)), "7.6 ms");
+  assert.equal(workText(work(2, 441e6), work(2)), "441 ms in 2 spans");
+  assert.equal(workText(work(2, 441e6, 423e6), work(1)), "441 ms in 2 spans");
+  assert.equal(workText(work(0), work(3)), "none");
 });
 
 test("a trace leads back to the page that opened it, also after other traces", () => {

@@ -16,10 +16,6 @@ export interface Node {
   total: number;
   /** Summed time in which no child runs. */
   self: number;
-  /** The largest time of one span on the critical path. Known only for a single trace. */
-  longest: number;
-  /** Time on the critical path. */
-  path: number;
   /** The own time of the node and of all below it: the width in a flame graph. */
   weight: number;
 }
@@ -36,8 +32,6 @@ export function emptyNode(service: string, name: string, parent: Node | null): N
     errors: 0,
     total: 0,
     self: 0,
-    longest: 0,
-    path: 0,
     weight: 0,
   };
 }
@@ -56,11 +50,10 @@ function weighed(nodes: Merged): Merged {
   return nodes;
 }
 
-/** `targets` tells apart spans of one name by what they call. */
-export function merged(spans: Spans, tree: Tree, targets = new Map<number, string>()): Merged {
+export function merged(spans: Spans, tree: Tree): Merged {
   const nodes = [emptyNode("", "", null)];
   const names = spans.names.all.length;
-  const known = [new Map<number | string, Node>()];
+  const known = [new Map<number, Node>()];
   const placeOf = new Map<Node, number>([[nodes[0], 0]]);
   // The node of the latest span at each depth.
   const above: Node[] = [];
@@ -68,12 +61,10 @@ export function merged(spans: Spans, tree: Tree, targets = new Map<number, strin
     const depth = spans.depth[span];
     const parent = tree.parent[span] === span ? nodes[0] : above[depth - 1];
     const siblings = known[placeOf.get(parent) ?? 0];
-    const target = targets.get(span);
-    const operation = spans.service[span] * names + spans.name[span];
-    const key = target ? `${operation} ${target}` : operation;
+    const key = spans.service[span] * names + spans.name[span];
     let node = siblings.get(key);
     if (!node) {
-      node = emptyNode(spans.serviceOf(span), spans.nameOf(span) + (target ? ` ${target}` : ""), parent);
+      node = emptyNode(spans.serviceOf(span), spans.nameOf(span), parent);
       siblings.set(key, node);
       parent.children.push(node);
       placeOf.set(node, nodes.length);
@@ -84,8 +75,6 @@ export function merged(spans: Spans, tree: Tree, targets = new Map<number, strin
     node.spans++;
     node.total += spans.duration[span];
     node.self += spans.self[span];
-    node.longest = Math.max(node.longest, spans.path[span]);
-    node.path += spans.path[span];
     if (spans.status[span] === 2) node.errors++;
   }
   return weighed(nodes);

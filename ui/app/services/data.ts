@@ -67,8 +67,8 @@ function pairsOf(rows: Row[]): Pair[] {
       callerP99: nanos("caller_p99") || undefined,
       wait: row.connection_type === "messaging_system" ? { p50: nanos("wait_p50"), p95: nanos("wait_p95") } : undefined,
       dependency: type && { type, name },
-      query: String(row.query),
-      failedQuery: String(row.failed_query),
+      query: row.query?.toString(),
+      failedQuery: row.failed_query?.toString(),
     };
   });
 }
@@ -90,6 +90,13 @@ export async function edgesOf(query: string, range: Range, signal: AbortSignal, 
     kept.length < rows.length && `Showing the ${PEERS_MAX} database and host edges with the most errors and calls.`,
   ];
   return { edges: pairsOf(kept), warning: warnings.filter(Boolean).join(" ") };
+}
+
+/** The edges between the services of one trace. */
+export async function edgesOfTrace(id: string, signal: AbortSignal): Promise<Pair[]> {
+  return pairsOf(
+    await sql(`SELECT * FROM service_graph(${text(id)}) ORDER BY client, server, connection_type`, signal),
+  );
 }
 
 /** Two services can have both calls and a queue between them. */

@@ -1,62 +1,74 @@
 // This trace beside another one: what takes longer, what is new and what is gone.
 
 import { useMemo, useState } from "preact/hooks";
-import { Refused, sqlRows } from "../ask/api.ts";
-import type { Node } from "../flame/tree.ts";
+import { Refused, sql } from "../ask/api.ts";
+import { text } from "../ask/sql.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { adjust, usePlace } from "../place.ts";
 import { clock, count, duration } from "../time.ts";
 import { go, print } from "../url.ts";
-import { differing, mergedSides, type Pair, pairsOf, type Side, workText } from "./compare.ts";
-import { correctSkew } from "./skew.ts";
-import { Spans } from "./spans.ts";
-import { spansStatement } from "./statement.ts";
-import { targetsOf } from "./targets.ts";
-import { treeOf } from "./tree.ts";
+import {
+  type Causes,
+  causesOf,
+  differing,
+  PATHS_MAX,
+  type Pair,
+  pathsOf,
+  type Traces,
+  type Work,
+  workText,
+} from "./compare.ts";
 
 /** Differences below this part of the largest are left out at first. */
 const SHARE_MIN = 0.02;
 const ROWS_MAX = 2000;
 const INDENT = 14;
 
-interface Props extends Side {
-  /** The id of the other trace. */
-  other: string;
+interface Props extends Traces {
   colourOf: (service: string) => string;
 }
 
-export function Compared({ spans, tree, targets, other, colourOf }: Props) {
+interface Comparison {
+  /** The start of the other trace in Unix milliseconds. */
+  start: number;
+  /** True if a span of the other trace lacks its parent. */
+  isIncomplete: boolean;
+  causes: Causes;
+  pairs: Pair[];
+}
+
+async function factsOf(id: string, signal: AbortSignal) {
+  const [{ first_start, orphans, spans }] = await sql(
+    `SELECT min(start_time) AS first_start, count(*) FILTER (WHERE depth = 0 AND parent_span_id IS NOT NULL) AS orphans,
+       count(*) AS spans FROM span_tree(${text(id)})`,
+    signal,
+  );
+  if (spans === 0) throw new Refused(404, `Trace ${id} was not found.`);
+  return { start: Number(first_start), isIncomplete: Number(orphans) > 0 };
+}
+
+export function Compared({ colourOf, ...traces }: Props) {
+  const { spans, other } = traces;
   const place = usePlace();
   const [isWhole, setWhole] = useState(false);
-  const load = useLoad(
-    async (signal): Promise<Side> => {
-      const others = new Spans();
-      await sqlRows(spansStatement(other), (table) => table.numRows > 0 && others.add(table), signal);
-      if (others.length === 0) throw new Refused(404, `Trace ${other} was not found.`);
-      correctSkew(others);
-      // Without targets, calls are compared by their names alone.
-      const targets = await targetsOf(other, others, signal).catch(() => new Map<number, string>());
-      return { spans: others, tree: treeOf(others), targets };
+  const load = useLoad<Comparison>(
+    async (signal, show) => {
+      const [facts, causes] = await Promise.all([factsOf(other, signal), causesOf(traces, signal)]);
+      // The call paths of a very deep trace can exceed the memory of a query. Its causes are still shown then.
+      show({ ...facts, causes, pairs: [] });
+      return { ...facts, causes, pairs: await pathsOf(traces, signal) };
     },
-    [other],
+    [spans, other],
   );
   const found = load.data;
-  const pairs = useMemo(() => {
-    if (!found) return [];
-    const [own, other] = mergedSides({ spans, tree, targets }, found);
-    return pairsOf(own, other);
-  }, [found, spans, tree, targets]);
-  const rows = useMemo(() => (isWhole ? pairs : differing(pairs, SHARE_MIN)).slice(0, ROWS_MAX), [pairs, isWhole]);
+  const pairs = found?.pairs ?? [];
+  const rows = useMemo(() => (isWhole ? pairs : differing(pairs, SHARE_MIN)).slice(0, ROWS_MAX), [found, isWhole]);
   const hasShorter = rows.some(({ longer }) => longer < 0);
   const most = rows.reduce((most, { longer }) => Math.max(most, Math.abs(longer)), 1);
   return (
     <section {...marked(load, "card list compared-traces")} aria-label="Compared with another trace">
       <header>
-        {found ? (
-          <Sentence spans={spans} other={found.spans} pairs={pairs} />
-        ) : (
-          <h2>Compared with {other.slice(0, 8)}…</h2>
-        )}
+        {found ? <Sentence {...found.causes} /> : <h2>Compared with {other.slice(0, 8)}…</h2>}
         <span class="grow" />
         <a class="link" href={print(go(place, "trace", {}, other))}>
           Open the other trace
@@ -66,10 +78,10 @@ export function Compared({ spans, tree, targets, other, colourOf }: Props) {
         </button>
       </header>
       <LoadStatus load={load} text="Loading the other trace…" />
-      {found && found.spans.orphans.length > 0 && (
+      {found?.isIncomplete && (
         <p class="notice">The other trace is incomplete: some of its spans have a parent that is missing.</p>
       )}
-      {found && (
+      {found && pairs.length > 0 && (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls must be reached by keys.
         <div class="scroll" tabIndex={0} role="region" aria-label="Trace differences">
           <table class="rows-table">
@@ -80,7 +92,7 @@ export function Compared({ spans, tree, targets, other, colourOf }: Props) {
                   This trace
                 </th>
                 <th scope="col" class="num">
-                  Other trace, {clock(Number(found.spans.startNanos / 1_000_000n), place.params.tz === "utc", true)}
+                  Other trace, {clock(found.start, place.params.tz === "utc", true)}
                 </th>
                 <th scope="col" colSpan={2}>
                   Difference
@@ -89,7 +101,14 @@ export function Compared({ spans, tree, targets, other, colourOf }: Props) {
             </thead>
             <tbody>
               {rows.map((pair, at) => (
-                <Row key={at} pair={pair} most={most} hasShorter={hasShorter} colourOf={colourOf} />
+                <Row
+                  key={at}
+                  pair={pair}
+                  above={rows[at - 1]}
+                  most={most}
+                  hasShorter={hasShorter}
+                  colourOf={colourOf}
+                />
               ))}
             </tbody>
           </table>
@@ -101,29 +120,33 @@ export function Compared({ spans, tree, targets, other, colourOf }: Props) {
         </button>
       )}
       {rows.length === ROWS_MAX && <p class="notice quiet">Showing the first {count(ROWS_MAX)} rows.</p>}
+      {pairs.length === PATHS_MAX && (
+        <p class="notice quiet">The table covers only the first {count(PATHS_MAX)} call paths.</p>
+      )}
     </section>
   );
 }
 
 interface RowProps extends Pick<Props, "colourOf"> {
   pair: Pair;
+  /** The previous row. */
+  above?: Pair;
   most: number;
   /** True if a row is shorter than in the other trace. Then bars are drawn in both directions. */
   hasShorter: boolean;
 }
 
-function Row({ pair: { own, other, depth, longer }, most, hasShorter, colourOf }: RowProps) {
-  const either = (own ?? other) as Node;
-  const kind = !own ? "gone" : !other ? "new" : "";
+function Row({ pair: { service, name, own, other, depth, longer }, above, most, hasShorter, colourOf }: RowProps) {
+  const kind = own.spans === 0 ? "gone" : other.spans === 0 ? "new" : "";
   return (
     <tr class={kind}>
       <td style={{ paddingLeft: `${16 + Math.min(depth, 20) * INDENT}px` }}>
-        <i class="dot" style={{ background: colourOf(either.service) }} />
-        {(depth === 0 || either.parent?.service !== either.service) && <b>{either.service.slice(0, 80)} </b>}
-        {either.name.slice(0, 160) || "(no name)"}
+        <i class="dot" style={{ background: colourOf(service) }} />
+        {(depth === 0 || above?.service !== service) && <b>{service.slice(0, 80)} </b>}
+        {name.slice(0, 160) || "(no name)"}
       </td>
-      <td class="num">{own ? figures(own, other) : <span class="quiet">gone</span>}</td>
-      <td class="num">{other ? figures(other, own) : <span class="slower">new</span>}</td>
+      <td class="num">{own.spans > 0 ? figures(own, other) : <span class="quiet">gone</span>}</td>
+      <td class="num">{other.spans > 0 ? figures(other, own) : <span class="slower">new</span>}</td>
       <td class={`num ${longer > 0 ? "slower" : "quiet"}`}>
         {longer < 0 ? "−" : "+"}
         {duration(Math.abs(longer))}
@@ -139,10 +162,10 @@ function Row({ pair: { own, other, depth, longer }, most, hasShorter, colourOf }
 }
 
 /** The sum, not the mean: the difference is that of the sums, and one slow span would vanish in a mean. */
-function figures({ spans, total }: Node, other: Node | null) {
+function figures({ spans, total }: Work, other: Work) {
   return (
     <>
-      {Math.max(spans, other?.spans ?? 0) > 1 && (
+      {Math.max(spans, other.spans) > 1 && (
         <span class="quiet">
           {count(spans)} {spans === 1 ? "span" : "spans, total"}{" "}
         </span>
@@ -152,26 +175,19 @@ function figures({ spans, total }: Node, other: Node | null) {
   );
 }
 
-/** The sentence that names the operation whose time on the critical path differs most. Other work delays nothing. */
-function Sentence({ spans, other, pairs }: { spans: Spans; other: Spans; pairs: Pair[] }) {
-  const longer = spans.to - spans.from - (other.to - other.from);
-  const apart = ({ own, other }: Pair) => (own?.path ?? 0) - (other?.path ?? 0);
-  const [first] = [...pairs].sort((a, b) => (longer > 0 ? apart(b) - apart(a) : apart(a) - apart(b)));
-  const either = first && ((first.own ?? first.other) as Node);
+/** The sentence that names the operation whose time on the critical path differs most. */
+function Sentence({ pairs, longer }: Causes) {
+  const first = pairs.find((pair) => pair.longer * longer > 0);
   return (
     <h2>
       {duration(Math.abs(longer))} {longer > 0 ? "longer" : "shorter"} than the other
-      {either && (
+      {first && (
         <>
-          , {Math.abs(apart(first)) > Math.abs(longer) / 2 ? "most of it" : "the largest part"} in{" "}
-          <b>{either.name.slice(0, 100)}</b>: {callsText(first.own, first.other)} instead of{" "}
-          {callsText(first.other, first.own)} <span class="quiet">(on the critical path)</span>
+          , {first.longer / longer > 0.5 ? "most of it" : "the largest part"} in <b>{first.name.slice(0, 100)}</b>:{" "}
+          {workText(first.own, first.other)} instead of {workText(first.other, first.own)}
         </>
-      )}
+      )}{" "}
+      <span class="quiet">(on the critical path)</span>
     </h2>
   );
-}
-
-function callsText(node: Node | null, other: Node | null): string {
-  return workText(node?.spans ?? 0, node?.path ?? 0, other?.spans ?? 0, node?.longest);
 }

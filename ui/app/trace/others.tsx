@@ -2,13 +2,15 @@
 
 import { useMemo } from "preact/hooks";
 import { text } from "../ask/sql.ts";
+import { LoadStatus, useLoad } from "../parts/load.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { Take } from "../parts/take.tsx";
 import { place } from "../place.ts";
+import { edgesOfTrace, type Pair } from "../services/data.ts";
 import { Graph } from "../services/graph.tsx";
 import { count, duration, percent } from "../time.ts";
 import { go, print } from "../url.ts";
-import { callsOf, type Group, groupsOf } from "./groups.ts";
+import { type Group, groupsOf } from "./groups.ts";
 import type { Loaded } from "./loaded.ts";
 import type { Spans } from "./spans.ts";
 import type { Tree } from "./tree.ts";
@@ -68,15 +70,23 @@ export function TraceTable({ loaded: { id, spans }, colourOf, select }: TablePro
 }
 
 export function TraceServices({ id, spans, tree }: { id: string; spans: Spans; tree: Tree }) {
-  const calls = useMemo(() => callsOf(spans, tree), [spans, tree]);
-  if (calls.pairs.length === 0) return <p class="notice quiet">This trace has no calls between services.</p>;
+  const load = useLoad((signal) => edgesOfTrace(id, signal), [id]);
+  const pairs = load.state === "done" ? load.data : undefined;
+  if (!pairs) return <LoadStatus load={load} />;
+  if (pairs.length === 0) return <p class="notice quiet">This trace has no calls between services.</p>;
+  /** Leads to the first span of an edge. The sender of a message need not be its parent. */
+  const hrefOf = ({ client, server }: Pair) => {
+    const caller = spans.services.all.indexOf(client);
+    const callee = spans.services.all.indexOf(server);
+    const called = tree.parent.findIndex(
+      (parent, span) => spans.service[span] === callee && spans.service[parent] === caller,
+    );
+    const span = called >= 0 ? called : Math.max(0, spans.service.indexOf(callee));
+    return print(go(place(), "trace", { span: spans.spanId(span) }, id));
+  };
   return (
     <div class="other-view">
-      <Graph
-        pairs={calls.pairs}
-        focus=""
-        hrefOf={(pair) => print(go(place(), "trace", { span: spans.spanId(calls.spans.get(pair) ?? 0) }, id))}
-      />
+      <Graph pairs={pairs} focus="" hrefOf={hrefOf} />
     </div>
   );
 }

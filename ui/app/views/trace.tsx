@@ -174,9 +174,7 @@ export function TraceView() {
           </button>
         </p>
       )}
-      {loaded && vs && (
-        <Compared spans={loaded.spans} tree={loaded.tree} targets={loaded.targets} other={vs} colourOf={colourByName} />
-      )}
+      {loaded && vs && <Compared id={id} spans={loaded.spans} other={vs} colourOf={colourByName} />}
       {/* Without its key, Preact would reuse this element for the heading of the next trace, and drop the waterfall. */}
       <div
         key="wrap"
