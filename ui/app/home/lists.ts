@@ -15,11 +15,11 @@ const SERVICE = `coalesce("resource.service.name", '') AS service`;
 /** Returns the share that each service has of all critical paths. */
 export async function critical(range: Range, signal: AbortSignal): Promise<Map<string, number>> {
   const rows = await sql(
-    `SELECT ${SERVICE}, sum(critical_path_nanos * weight) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1`,
+    `SELECT service, nanos / nullif(sum(nanos) OVER (), 0) AS part FROM (
+       SELECT ${SERVICE}, sum(critical_path_nanos * weight) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1)`,
     signal,
   );
-  const all = rows.reduce((sum, row) => sum + Number(row.nanos), 0);
-  return new Map(rows.map((row) => [String(row.service), Number(row.nanos) / Math.max(1, all)]));
+  return new Map(rows.map((row) => [String(row.service), Number(row.part)]));
 }
 
 export interface SlowTrace {

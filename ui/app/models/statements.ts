@@ -34,6 +34,15 @@ ${callsIn(range)}
 GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2`;
 }
 
+const SUMMED = ["calls", "input_tokens", "cached_tokens", "output_tokens", "cost", "uncounted", "unpriced"];
+
+/** The busiest rows of {@link groupsStatement}. Each also has the sums of all rows, in columns that begin with `all_`. */
+export function listedGroupsStatement(range: Range): string {
+  const sums = SUMMED.map((column) => `sum(${column}) OVER () AS all_${column}`);
+  return `SELECT *, ${sums.join(", ")} FROM (${groupsStatement(range)})
+ORDER BY calls DESC, model, service LIMIT ${GROUPS_MAX + 1}`;
+}
+
 /** Returns the order of a list of calls. The address may have that of another table; then the newest come first. */
 export function orderOf(order: Order): Order {
   return ORDERS.includes(order.column) ? order : { column: "start_time", isDescending: true };

@@ -30,17 +30,17 @@ export const UNUSED: Usage = {
 /** The condition for a row of `llm_calls` that has token counts, but no price. */
 export const IS_UNPRICED = "cost IS NULL AND coalesce(input_tokens, output_tokens) IS NOT NULL";
 
-/** Reads a row of `llm_calls` with `uncounted` and `unpriced`, or a row of their sums with `calls`. */
-export function usageOf(row: Row): Usage {
-  const figure = (name: string) => (row[name] === null ? null : Number(row[name]));
+/** Reads a row of `llm_calls` with `uncounted` and `unpriced`, or their sums with `calls`, in columns that begin with `prefix`. */
+export function usageOf(row: Row, prefix = ""): Usage {
+  const figure = (name: string) => (row[prefix + name] === null ? null : Number(row[prefix + name]));
   return {
-    calls: Number(row.calls ?? 1),
+    calls: Number(row[`${prefix}calls`] ?? 1),
     input: figure("input_tokens"),
     output: figure("output_tokens"),
     cached: figure("cached_tokens"),
     cost: figure("cost"),
-    uncounted: Number(row.uncounted),
-    unpriced: Number(row.unpriced),
+    uncounted: figure("uncounted") ?? 0,
+    unpriced: figure("unpriced") ?? 0,
   };
 }
 

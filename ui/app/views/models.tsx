@@ -5,9 +5,17 @@ import { type Row, sql } from "../ask/api.ts";
 import { reasonsOf, spanKey } from "../ask/errors.ts";
 import { useKeys } from "../keys.ts";
 import { CONVERSATIONS_MAX, conversationHref, mostExpensive, type Summary } from "../models/conversations.ts";
-import { callsStatement, GROUPS_MAX, groupsStatement, LATEST, LISTED_MAX, orderOf } from "../models/statements.ts";
+import {
+  callsStatement,
+  GROUPS_MAX,
+  groupsStatement,
+  LATEST,
+  LISTED_MAX,
+  listedGroupsStatement,
+  orderOf,
+} from "../models/statements.ts";
 import { Transcript } from "../models/transcript.tsx";
-import { added, callsText, costText, countText, UNUSED, usageOf, usageText } from "../models/usage.ts";
+import { callsText, costText, countText, usageOf, usageText } from "../models/usage.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { type Column, parseOrder, Table } from "../parts/table.tsx";
 import { Take } from "../parts/take.tsx";
@@ -58,12 +66,12 @@ function usageColumns(rows: Row[]): Column<Row>[] {
 }
 
 function Groups({ within }: { within: Range }) {
-  const load = useLoad((signal) => sql(`${groupsStatement(within)} LIMIT ${GROUPS_MAX + 1}`, signal), [within]);
+  const load = useLoad((signal) => sql(listedGroupsStatement(within), signal), [within]);
   const all = load.data;
   if (!all) return <LoadStatus load={load} />;
   if (all.length === 0) return <NoCalls />;
   const rows = all.slice(0, GROUPS_MAX);
-  const total = rows.map(usageOf).reduce(added, UNUSED);
+  const total = usageOf(rows[0], "all_");
   const hrefOf = ({ model, service }: Row, calls: string) =>
     print(go(place(), "models", { calls, model: String(model), service: String(service) }));
   const columns: Column<Row>[] = [
@@ -119,9 +127,7 @@ function Groups({ within }: { within: Range }) {
         />
       </section>
       {all.length > GROUPS_MAX && (
-        <p class="hint">
-          The table and totals cover the top {count(GROUPS_MAX)} model and service pairs. Export to get all.
-        </p>
+        <p class="hint">The table has the top {count(GROUPS_MAX)} model and service pairs. Export to get all.</p>
       )}
       {total.uncounted > 0 && (
         <p class="hint">
