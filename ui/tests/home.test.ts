@@ -180,6 +180,8 @@ test("the latency of a canary is named as its own", () => {
   const origin = { ...outage.origin, type: "version", name: "2.0" } as const;
   const canary: Incident = { ...outage, origin, kind: "latency", unit: "seconds", before: 0.05, after: 0.6 };
   assert.equal(figuresText(canary), "Latency excluding callees, version 2.0: 600 ms (was 50 ms)");
+  // The server's error ratio is that of the whole service. Its summary has the canary's own.
+  assert.equal(figuresText({ ...outage, origin }), "Errors, all versions: 85 % (was 1 %)");
 });
 
 test("of attributes that say the same, the instance comes first", () => {
