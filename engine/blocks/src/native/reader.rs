@@ -231,7 +231,7 @@ impl BlockReader {
         rows: Rows<'_>,
         held: &HeldChunks,
     ) -> Result<(RecordBatch, u64)> {
-        let (batch, bytes) = self.read_unexpanded(group, columns, events, rows, held).await?;
+        let (batch, bytes) = self.read_unexpanded(group, (columns, events), rows, held).await?;
         if !self.has_references(group, columns, events) {
             return Ok((batch, bytes));
         }
@@ -243,8 +243,7 @@ impl BlockReader {
     async fn read_unexpanded(
         &self,
         group: usize,
-        columns: &[Column],
-        events: &[EventColumn],
+        (columns, events): (&[Column], &[EventColumn]),
         rows: Rows<'_>,
         held: &HeldChunks,
     ) -> Result<(RecordBatch, u64)> {
