@@ -15,7 +15,7 @@ use parquet::{
     column::page::{Page, PageMetadata, PageReader},
     errors::Result,
 };
-use skein_blocks::native::decode::{KeptRows, LeafPages, Shape, ValueTest, presence};
+use skein_blocks::native::decode::{Extent, KeptRows, LeafPages, Shape, ValueTest, presence};
 
 /// Pages that lie in memory.
 struct Pages(VecDeque<Page>);
@@ -100,7 +100,10 @@ fuzz_target!(|input: Input| {
         .map(|page| page.num_values() as usize)
         .sum();
     let (shape, rows) = (Shape { nullable, listed }, usize::from(rows));
-    let Ok(Some(leaf)) = LeafPages::read(&mut pages, kind, shape, rows, entries) else { return };
+    let last = keep.as_ref().and_then(|keep| keep.iter().rposition(|&is_kept| is_kept));
+    let end_row = last.map_or(rows, |last| last + 1);
+    let extent = Extent { rows, entries_max: entries, end_row };
+    let Ok(Some(leaf)) = LeafPages::read(&mut pages, kind, shape, extent) else { return };
     let keep = keep.map(BooleanBuffer::from);
     if let Some(keep) = &keep {
         let passes = |values: ArrayRef| Ok(BooleanBuffer::new_set(values.len()));

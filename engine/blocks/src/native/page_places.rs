@@ -158,6 +158,11 @@ impl ChosenPages {
         self.rows.iter().map(Range::len).sum()
     }
 
+    /// Returns the number of rows in the pages that lie before row `end` of the row group.
+    pub(super) fn rows_before(&self, end: usize) -> usize {
+        self.rows.iter().map(|rows| rows.end.min(end).saturating_sub(rows.start)).sum()
+    }
+
     /// Takes a bit for each row of the row group, and returns those of the rows in the pages.
     pub(super) fn narrow(&self, bits: &BooleanBuffer) -> BooleanBuffer {
         let mut own = BooleanBufferBuilder::new(self.row_count());

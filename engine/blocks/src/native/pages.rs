@@ -40,6 +40,8 @@ pub(super) enum PagePart {
     /// The beginning of data pages, up to the end of their levels at least. Dictionary pages are
     /// left empty.
     Levels,
+    /// At least this many bytes from the start of each data page.
+    Beginning(usize),
 }
 
 /// A row group of a file. `input` has the bytes of the columns that were fetched.
@@ -154,7 +156,10 @@ impl<R: ChunkReader> PageReader for UnpackedPages<R> {
             }
         };
         let unpacked = match (self.part, entries) {
-            (PagePart::All, _) => decompressed(buf, self.bytes_left)?,
+            (PagePart::All, _) | (PagePart::Beginning(_), None) => {
+                decompressed(buf, self.bytes_left)?
+            }
+            (PagePart::Beginning(bytes), Some(_)) => at_least(buf, bytes, self.bytes_left)?,
             (PagePart::Levels, Some(entries)) => levels(buf, self.kinds, entries, self.bytes_left)?,
             (PagePart::Levels, None) => Bytes::new(),
         };
@@ -183,13 +188,16 @@ pub(super) fn decompressed(page: &[u8], bytes_max: usize) -> Result<Bytes> {
 /// page has `kinds` kinds of levels for `count` entries. Errors: see [`decompressed`].
 fn levels(page: &[u8], kinds: usize, count: usize, bytes_max: usize) -> Result<Bytes> {
     // Half a byte per level is enough: eight levels of two bits take at most three bytes, headers
-    // of runs included.
-    let start = beginning(page, kinds * (LENGTH_BYTES + count / 2 + LENGTH_BYTES), bytes_max);
+    // of runs included. A byte per entry mostly has the lengths of texts too.
+    let wanted = count.max(kinds * (LENGTH_BYTES + count / 2 + LENGTH_BYTES));
+    let start = at_least(page, wanted, bytes_max)?;
+    if has_levels(&start, kinds) { Ok(start) } else { decompressed(page, bytes_max) }
+}
+
+/// Decompresses the first `wanted` bytes of `page`, or all of it. Errors: see [`decompressed`].
+fn at_least(page: &[u8], wanted: usize, bytes_max: usize) -> Result<Bytes> {
     // Pages that were written with a larger window than ours can only be decompressed as a whole.
-    start
-        .ok()
-        .filter(|start| has_levels(start, kinds))
-        .map_or_else(|| decompressed(page, bytes_max), Ok)
+    beginning(page, wanted, bytes_max).or_else(|_| decompressed(page, bytes_max))
 }
 
 /// Returns true if `left` begins with the complete levels of all `kinds` kinds. Each kind is stored

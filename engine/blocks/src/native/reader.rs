@@ -208,9 +208,9 @@ impl BlockReader {
     /// Reads `columns` of row group `group`, and returns them with the number of bytes fetched.
     /// `events` lists the columns to include in the events column. `rows` limits the result to
     /// ranges that ascend and do not overlap; None means all rows. Cost: one ranged request, in
-    /// which the store merges ranges that lie close together, and one more for large values. Pages without wanted rows are not
-    /// unpacked, and only fetched from a slow store. Trace starts cost nothing, since the index has
-    /// them. Errors: `Data`, or those of the store.
+    /// which the store merges ranges that lie close together, and one more for large values. Pages
+    /// without wanted rows are not unpacked, and only fetched from a slow store. Trace starts cost
+    /// nothing, since the index has them. Errors: `Data`, or those of the store.
     pub async fn read(
         &self,
         group: usize,

@@ -26,7 +26,9 @@ use skein_base::error::{Error, Result};
 
 use super::{
     chunk::Chunk,
-    decode::{KeptRows, LeafPages, Shape, ValueTest, dictionary, dictionary_may_have, presence},
+    decode::{
+        Extent, KeptRows, LeafPages, Shape, ValueTest, dictionary, dictionary_may_have, presence,
+    },
     page_places::{ChosenPages, PagePlaces},
     pages::{FetchedRowGroup, PagePart},
 };
@@ -40,6 +42,9 @@ const FEW_ROWS_ONE_IN: usize = 16;
 
 /// Rows in ranges up to this average length are picked one by one, instead of 64 at a time.
 const SCATTERED_LENGTH_MAX: usize = 4;
+
+/// So are the rows in longer ranges, if they are at most one in this many.
+const SCATTERED_ONE_IN: usize = 256;
 
 /// The rows of a row group that a read returns.
 #[derive(Debug, Clone, Copy)]
@@ -161,12 +166,13 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
             return Ok(RecordBatch::try_new_with_options(Arc::new(schema), Vec::new(), &options)?);
         }
         let wanted = rows.bits(self.rows);
-        let scattered = only.and_then(scattered_rows);
+        let end_row = wanted.as_ref().map_or(self.rows, end_of);
+        let scattered = only.and_then(|ranges| scattered_rows(ranges, self.rows));
         let (mut roots, mut others) = (BTreeMap::<usize, Root>::new(), Vec::new());
         for &leaf in leaves {
             let root = roots.entry(self.schema().get_column_root_idx(leaf)).or_default();
             let own = wanted.as_ref().map(|wanted| self.rows_in_pages(leaf, wanted));
-            let Some(pages) = self.read_leaf_for(leaf, own.as_ref())? else {
+            let Some(pages) = self.read_leaf_for(leaf, own.as_ref(), end_row)? else {
                 others.push(leaf);
                 continue;
             };
@@ -209,9 +215,10 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         test: ValueTest,
     ) -> Result<BooleanBuffer> {
         let own = self.rows_in_pages(leaf, wanted);
+        let end_row = end_of(wanted);
         let pages = match test {
-            ValueTest::Present => self.read_leaf(leaf, PagePart::Levels)?,
-            ValueTest::Values { .. } => self.read_leaf_for(leaf, Some(&own))?,
+            ValueTest::Present => self.read_leaf(leaf, PagePart::Levels, end_row)?,
+            ValueTest::Values { .. } => self.read_leaf_for(leaf, Some(&own), end_row)?,
         };
         let passed = pages.ok_or_else(other_encodings)?.test(&own, test)?;
         Ok(match self.chosen.get(&leaf) {
@@ -227,11 +234,13 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
 
     /// Reads the pages of a column for `wanted`, which has a bit for each row in them, or for all
     /// rows. If the pages are long and few rows are wanted, reads their levels first. If then none
-    /// of the rows has a value, most of the pages is not decompressed.
+    /// of the rows has a value, most of the pages is not decompressed, and otherwise not the texts from
+    /// row `end_row` of the row group on.
     fn read_leaf_for(
         &self,
         leaf: usize,
         wanted: Option<&BooleanBuffer>,
+        end_row: usize,
     ) -> Result<Option<LeafPages>> {
         let chunk = self.chunk(leaf);
         let share = |rows: usize| {
@@ -242,13 +251,20 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
                 && share(wanted.len()) >= self.long_bytes
                 && wanted.count_set_bits() <= wanted.len() / FEW_ROWS_ONE_IN
         };
-        if let Some(wanted) = wanted.filter(may_save) {
-            let Some(levels) = self.read_leaf(leaf, PagePart::Levels)? else { return Ok(None) };
-            if !levels.any(wanted)? {
-                return Ok(Some(levels));
-            }
+        let Some(wanted) = wanted.filter(may_save) else {
+            return self.read_leaf(leaf, PagePart::All, end_row);
+        };
+        let Some(levels) = self.read_leaf(leaf, PagePart::Levels, end_row)? else {
+            return Ok(None);
+        };
+        if !levels.any(wanted)? {
+            return Ok(Some(levels));
         }
-        self.read_leaf(leaf, PagePart::All)
+        self.read_leaf(
+            leaf,
+            levels.text_bytes().map_or(PagePart::All, PagePart::Beginning),
+            end_row,
+        )
     }
 
     /// Returns which rows have a value in column `leaf`, for all rows or those of `chosen`. The
@@ -271,7 +287,7 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
                 return Err(Error::data(format!("{} is not a nullable column", described.path())));
             }
         };
-        if let Some(rows) = chosen.and_then(scattered_rows) {
+        if let Some(rows) = chosen.and_then(|ranges| scattered_rows(ranges, self.rows)) {
             let is_present = |at: usize| all.value(rows[at] as usize);
             return Ok(BooleanBuffer::collect_bool(rows.len(), is_present).into());
         }
@@ -322,16 +338,18 @@ impl<'a, R: ChunkReader + 'static> FetchedColumns<'a, R> {
         Ok((has_usual_levels && may_be_known).then_some(shape))
     }
 
-    /// Reads the pages of a column, or only the part that is needed. Returns None if
-    /// [`decode`](super::decode) cannot handle the pages.
-    fn read_leaf(&self, leaf: usize, part: PagePart) -> Result<Option<LeafPages>> {
+    /// Reads `part` of the pages of a column, for rows before row `end_row` of the row group. Returns
+    /// None if [`decode`](super::decode) cannot handle the pages.
+    fn read_leaf(&self, leaf: usize, part: PagePart, end_row: usize) -> Result<Option<LeafPages>> {
         let Some(shape) = self.shape(leaf)? else { return Ok(None) };
-        let entries = usize::try_from(self.chunk(leaf).entries)
+        let entries_max = usize::try_from(self.chunk(leaf).entries)
             .map_err(|_| Error::data("a column has too many values"))?;
         let chosen = self.chosen.get(&leaf);
         let rows = chosen.map_or(self.rows, ChosenPages::row_count);
+        let end_row = chosen.map_or(end_row, |chosen| chosen.rows_before(end_row));
+        let extent = Extent { rows, entries_max, end_row };
         let mut pages = self.row_group.pages(leaf, part, chosen)?;
-        Ok(LeafPages::read(&mut *pages, self.field(leaf)?.data_type(), shape, rows, entries)?)
+        Ok(LeafPages::read(&mut *pages, self.field(leaf)?.data_type(), shape, extent)?)
     }
 
     /// Returns the Arrow field of a leaf column. Within lists this is a field of their structs.
@@ -452,11 +470,19 @@ fn bits_of(ranges: impl IntoIterator<Item = Range<usize>>, rows: usize) -> Boole
     bits.finish()
 }
 
-/// Returns the rows in `ranges`, or None if the ranges are long.
-fn scattered_rows(ranges: &[Range<usize>]) -> Option<Vec<u32>> {
+/// Returns the position after the last bit that is set, or 0 if there is none.
+fn end_of(bits: &BooleanBuffer) -> usize {
+    let chunks = bits.bit_chunks();
+    let last = chunks.iter_padded().enumerate().filter(|&(_, word)| word != 0).last();
+    last.map_or(0, |(at, word)| 64 * at + word.ilog2() as usize + 1)
+}
+
+/// Returns the rows in `ranges`, or None if they are long and a large part of `all` rows.
+fn scattered_rows(ranges: &[Range<usize>], all: usize) -> Option<Vec<u32>> {
     let count: usize = ranges.iter().map(Range::len).sum();
     let rows = ranges.iter().flat_map(|range| range.start as u32..range.end as u32);
-    (count <= SCATTERED_LENGTH_MAX * ranges.len()).then(|| rows.collect())
+    let count_max = (SCATTERED_LENGTH_MAX * ranges.len()).max(all / SCATTERED_ONE_IN);
+    (count <= count_max).then(|| rows.collect())
 }
 
 fn other_encodings() -> Error {

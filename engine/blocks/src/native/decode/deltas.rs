@@ -42,7 +42,7 @@ pub(super) fn integers(pages: &[PageValues], wanted: &Wanted) -> Result<Int64Arr
     let mut found = Vec::with_capacity(wanted.value_count(pages) + 7);
     for (page, places) in wanted.by_page(pages) {
         match places {
-            None => add_numbers(&mut &page.bytes[..], page.count, u64::BITS, &mut found)?,
+            None => _ = add_numbers(page, u64::BITS, &mut found)?,
             Some(places) => add_some_numbers(page, places, &mut found)?,
         }
     }
@@ -52,22 +52,24 @@ pub(super) fn integers(pages: &[PageValues], wanted: &Wanted) -> Result<Int64Arr
     )?)
 }
 
-/// Decodes `count` numbers from the start of `page`, appends them to `out`, and moves `page` behind
+/// Decodes the numbers at the start of `page`, appends them to `out`, and returns the bytes behind
 /// them. `bits` is the size of the numbers in the file, 32 or 64. Only this many low bits of the
 /// results are right, and no difference may have more bits. Errors: corrupt numbers.
-pub(super) fn add_numbers(
-    page: &mut &[u8],
-    count: usize,
+pub(super) fn add_numbers<'a>(
+    page: &'a PageValues,
     bits: u32,
     out: &mut Vec<i64>,
-) -> Result<(), Damage> {
-    let (mut last, mut parts) = Parts::open(page, count, bits)?;
-    out.extend((count > 0).then_some(last));
+) -> Result<&'a [u8], Damage> {
+    let end = out.len() + page.count;
+    let (mut last, mut parts) = Parts::open(page, bits)?;
+    out.push(last);
     while let Some(part) = parts.next_part()? {
-        last = by_width!(part.width, add_part(&part, last, out));
+        if out.len() < end {
+            last = by_width!(part.width, add_part(&part, last, out));
+        }
     }
-    *page = parts.bytes;
-    Ok(())
+    out.truncate(end);
+    Ok(parts.bytes)
 }
 
 /// Appends the numbers of `page` at `places`. These positions are counted over all pages of the
@@ -77,7 +79,7 @@ fn add_some_numbers(
     (places, first): (&[u32], u32),
     out: &mut Vec<i64>,
 ) -> Result<(), Damage> {
-    let (mut last, mut parts) = Parts::open(&page.bytes, page.count, u64::BITS)?;
+    let (mut last, mut parts) = Parts::open(page, u64::BITS)?;
     // `numbers` has the numbers from position `start` on, and `last` is the one before `end`.
     let (mut numbers, mut start, mut end) = (vec![last], first, first + 1);
     for &place in places {
@@ -120,19 +122,21 @@ struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    /// Returns the first of `count` numbers of `bits` bits, and the parts that follow it.
-    fn open(mut bytes: &'a [u8], count: usize, bits: u32) -> Result<(i64, Self), Damage> {
+    /// Returns the first number of `page`, whose numbers have `bits` bits, and the parts that follow it.
+    fn open(page: &'a PageValues, bits: u32) -> Result<(i64, Self), Damage> {
+        let mut bytes = &page.bytes[..];
         let mut number = || varint(&mut bytes, SHORT);
         let (block, parts, total, first) = (number()?, number()?, number()?, number()?);
         if !(1..=BLOCK_MAX).contains(&block)
             || !(1..=block).contains(&parts)
             || block % (parts * 8) > 0
-            || total != count as u64
+            || total < page.count as u64
+            || total > page.count as u64 && !page.has_more
         {
             return Err(Damage("an unsupported delta encoding header"));
         }
         let (per_block, part_length) = (parts as usize, (block / parts) as usize);
-        let left = count.saturating_sub(1);
+        let left = (total as usize).saturating_sub(1);
         Ok((
             signed(first),
             Self { bytes, widths: &[], least: 0, per_block, part_length, bits, left },

@@ -55,7 +55,7 @@ use self::{
     levels::{Entries, Levels},
     numbers::{Order, whole},
     runs::corrupt,
-    texts::texts,
+    texts::{end_of_texts, texts},
     values::{PageValues, Wanted, booleans, coded, dictionary_texts},
 };
 
@@ -79,11 +79,26 @@ pub struct KeptRows<'a> {
     pub places: Option<&'a BooleanBuffer>,
 }
 
+/// The size of the pages of a leaf column, and how far they are read.
+#[derive(Debug, Clone, Copy)]
+pub struct Extent {
+    /// The number of rows.
+    pub rows: usize,
+    /// The most entries that the rows have, empty lists included.
+    pub entries_max: usize,
+    /// No row from this one on will be asked for.
+    pub end_row: usize,
+}
+
 /// The pages of a leaf column. Its levels are decoded, its values are not.
 pub struct LeafPages {
     kind: DataType,
     form: Form,
+    rows: usize,
+    /// A column without lists may lack the entries from [`Extent::end_row`] on.
     entries: Entries,
+    /// The largest size of the levels of a page.
+    level_bytes: usize,
     dictionary: Option<PageValues>,
     pages: Vec<PageValues>,
 }
@@ -94,23 +109,23 @@ impl LeafPages {
         form_of(kind, encoding).is_some()
     }
 
-    /// Reads the pages of a leaf column of type `kind`. The pages have `rows` rows with at most
-    /// `entries_max` entries, empty lists included. Returns
-    /// None if this module cannot decode the type or encoding. Cost: some nanoseconds per run of
-    /// levels. Errors: corrupt pages; the message names the fault. Corrupt values are only found by
-    /// [`decode`](Self::decode).
+    /// Reads the pages of a leaf column of type `kind`. Returns None if this module cannot decode the
+    /// type or encoding. Cost: some nanoseconds per run of levels. Errors: corrupt pages; the message
+    /// names the fault. Corrupt values are only found by [`decode`](Self::decode).
     pub fn read(
         pages: &mut dyn PageReader,
         kind: &DataType,
         shape: Shape,
-        rows: usize,
-        entries_max: usize,
+        Extent { rows, entries_max, end_row }: Extent,
     ) -> Result<Option<Self>> {
         // Refuse more entries than 32-bit offsets and positions can count.
         i32::try_from(entries_max)?;
         let mut left = if shape.listed { entries_max } else { rows };
         let mut levels = Levels::new(shape);
-        let (mut form, mut dictionary, mut read) = (None, None, Vec::new());
+        let mut level_bytes = 0;
+        let mut form = None;
+        let mut dictionary = None;
+        let mut read = Vec::new();
         while let Some(page) = pages.get_next_page()? {
             match page {
                 Page::DictionaryPage {
@@ -119,10 +134,8 @@ impl LeafPages {
                     encoding: Encoding::PLAIN | Encoding::PLAIN_DICTIONARY,
                     ..
                 } => {
-                    if dictionary
-                        .replace(PageValues { bytes, count: num_values as usize })
-                        .is_some()
-                    {
+                    let values = PageValues::of_dictionary(bytes, num_values as usize);
+                    if dictionary.replace(values).is_some() {
                         return Err(corrupt("a second dictionary"));
                     }
                 }
@@ -138,22 +151,45 @@ impl LeafPages {
                     if here.is_none() || here != *form.get_or_insert(here) {
                         return Ok(None);
                     }
+                    let slots = num_values as usize;
+                    let taken = match here {
+                        Some(Form::Codes | Form::Texts) if !shape.listed => {
+                            slots.min(end_row.saturating_sub(rows - left))
+                        }
+                        _ => slots,
+                    };
                     left = left
-                        .checked_sub(num_values as usize)
+                        .checked_sub(slots)
                         .ok_or_else(|| corrupt("more values than its column"))?;
                     let mut bytes = &buf[..];
-                    let count = levels.take(&mut bytes, num_values as usize)?;
-                    read.push(PageValues { bytes: buf.slice(buf.len() - bytes.len()..), count });
+                    let count = levels.take(&mut bytes, taken)?;
+                    let start = buf.len() - bytes.len();
+                    level_bytes = start.max(level_bytes);
+                    let has_more = taken < slots;
+                    read.push(PageValues { bytes: buf.slice(start..), count, has_more });
                 }
                 _ => return Ok(None),
             }
         }
         let Some(form) = form.flatten() else { return Ok(None) };
         let entries = levels.finish()?;
-        if entries.rows != rows {
+        let found_rows = if shape.listed { entries.rows } else { rows - left };
+        if found_rows != rows {
             return Err(other_rows());
         }
-        Ok(Some(Self { kind: kind.clone(), form, entries, dictionary, pages: read }))
+        let kind = kind.clone();
+        Ok(Some(Self { kind, form, rows, entries, level_bytes, dictionary, pages: read }))
+    }
+
+    /// Returns how many bytes from the start of each page have all texts before [`Extent::end_row`].
+    /// Returns None unless the pages have texts that go on, and reach to the end of their lengths.
+    pub(super) fn text_bytes(&self) -> Option<usize> {
+        if self.form != Form::Texts || self.entries.rows == self.rows {
+            return None;
+        }
+        let mut pages = self.pages.iter().filter(|page| page.count > 0);
+        let end = pages.try_fold(0, |end, page| Some(end_of_texts(page).ok()?.max(end)))?;
+        Some(self.level_bytes + end)
     }
 
     /// Returns the offsets of the lists that hold the entries which [`decode`](Self::decode)
@@ -237,8 +273,8 @@ impl LeafPages {
     /// Returns a bit for each entry. Those of `rows` are set. Errors: a wrong length of `rows`.
     fn kept_entries(&self, rows: &BooleanBuffer) -> Result<Bits> {
         match &self.entries.lists {
-            _ if rows.len() != self.entries.rows => Err(other_rows()),
-            None => Ok(Bits::of(rows)),
+            _ if rows.len() != self.rows => Err(other_rows()),
+            None => Ok(Bits::of(&rows.slice(0, self.entries.count))),
             Some(_) if rows.count_set_bits() == rows.len() => {
                 Ok(Bits::of(&BooleanBuffer::new_set(self.entries.count)))
             }
@@ -274,7 +310,7 @@ fn offsets(lists: impl Iterator<Item = (usize, usize)>, rows: usize) -> OffsetBu
 pub fn dictionary(pages: &mut dyn PageReader) -> Result<Option<StringArray>> {
     match pages.get_next_page()? {
         Some(Page::DictionaryPage { buf: bytes, num_values, .. }) => {
-            Ok(Some(dictionary_texts(&PageValues { bytes, count: num_values as usize })?))
+            Ok(Some(dictionary_texts(&PageValues::of_dictionary(bytes, num_values as usize))?))
         }
         _ => Ok(None),
     }

@@ -27,9 +27,8 @@ struct PageTexts {
 
 impl PageTexts {
     fn read(page: &PageValues) -> Result<Self> {
-        let mut left = &page.bytes[..];
-        let ends = lengths(&mut left, page.count)?;
-        let bytes = page.bytes.slice(page.bytes.len() - left.len()..);
+        let (ends, start) = lengths(page)?;
+        let bytes = page.bytes.slice(start..);
         match ends.last() {
             Some(&end) if end as usize <= bytes.len() => Ok(Self { ends, bytes }),
             _ => Err(corrupt("truncated strings")),
@@ -128,12 +127,20 @@ fn views(pages: &[(PageTexts, Places)], wanted: &Wanted) -> Result<StringViewArr
     Ok(unsafe { StringViewArray::new_unchecked(views.into(), buffers, wanted.nulls()) })
 }
 
-/// Takes `count` 32-bit lengths from the start of `page`. Returns their running sum, which begins
-/// with zero. Errors: corrupt or negative lengths.
-fn lengths(page: &mut &[u8], count: usize) -> Result<Vec<u32>> {
-    let mut lengths = Vec::with_capacity(count);
-    add_numbers(page, count, u32::BITS, &mut lengths)?;
-    let (mut sum, mut ends) = (0_u32, Vec::with_capacity(count + 1));
+/// Returns the position in `page` at which its texts end. It is enough if the page has their lengths.
+/// Errors: corrupt or truncated lengths.
+pub(super) fn end_of_texts(page: &PageValues) -> Result<usize> {
+    let (ends, start) = lengths(page)?;
+    Ok(start + ends[page.count] as usize)
+}
+
+/// Reads the 32-bit lengths at the start of `page`. Returns their running sum, which begins with zero,
+/// and the position of the first text. Errors: corrupt or negative lengths.
+fn lengths(page: &PageValues) -> Result<(Vec<u32>, usize)> {
+    let mut lengths = Vec::with_capacity(page.count);
+    let start = page.bytes.len() - add_numbers(page, u32::BITS, &mut lengths)?.len();
+    let mut sum = 0_u32;
+    let mut ends = Vec::with_capacity(page.count + 1);
     ends.push(0);
     for length in lengths {
         let length = u32::try_from(length as i32).map_err(|_| corrupt("a negative length"))?;
@@ -143,5 +150,5 @@ fn lengths(page: &mut &[u8], count: usize) -> Result<Vec<u32>> {
             .ok_or_else(|| corrupt("too much string data"))?;
         ends.push(sum);
     }
-    Ok(ends)
+    Ok((ends, start))
 }

@@ -52,7 +52,10 @@ impl LeafPages {
                 None => found.and(&values),
             };
         }
-        let Some(lists) = &self.entries.lists else { return Ok(found.finish()) };
+        let Some(lists) = &self.entries.lists else {
+            found.push_run(false, rows.len() - found.len());
+            return Ok(found.finish());
+        };
         let mut passing = Bits::unset(rows.len());
         found.ones().for_each(|entry| passing.set_word(lists.rows()[entry] as usize, 1));
         Ok(passing.finish())

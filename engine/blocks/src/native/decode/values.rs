@@ -21,11 +21,24 @@ use super::{
 };
 
 const UNKNOWN_CODE: Damage = Damage("a dictionary index that is out of range");
+const TRUNCATED_DICTIONARY: Damage = Damage("a truncated dictionary");
+
+/// If a dictionary has this many times as many strings as there are codes, only the used ones are decoded.
+const SPARSE_USE_FACTOR: usize = 8;
 
 /// The encoded values of a page, without its levels.
+#[derive(Default)]
 pub(super) struct PageValues {
     pub(super) bytes: Bytes,
     pub(super) count: usize,
+    /// True if further values may follow, which belong to rows that are not read.
+    pub(super) has_more: bool,
+}
+
+impl PageValues {
+    pub(super) fn of_dictionary(bytes: Bytes, count: usize) -> Self {
+        Self { bytes, count, has_more: false }
+    }
 }
 
 /// The positions of the wanted values of a page, and the position of its first value. Both are
@@ -88,9 +101,48 @@ pub(super) fn coded(
     pages: &[PageValues],
     wanted: &Wanted,
 ) -> Result<ArrayRef> {
-    let nothing = PageValues { bytes: Bytes::new(), count: 0 };
+    let nothing = PageValues::default();
     let dictionary = dictionary.filter(|_| !wanted.is_empty()).unwrap_or(&nothing);
-    decoded(kind, dictionary, codes(pages, dictionary.count, wanted)?, wanted)
+    let mut codes = codes(pages, dictionary.count, wanted)?;
+    if !kind.is_primitive() && codes.len() * SPARSE_USE_FACTOR < dictionary.count {
+        let used = used_entries(dictionary, &mut codes)?;
+        return decoded(kind, &used, codes, wanted);
+    }
+    decoded(kind, dictionary, codes, wanted)
+}
+
+/// Returns a dictionary with only the byte strings of `codes`, in their old order, and changes `codes` to
+/// refer to it. Errors: a corrupt page.
+fn used_entries(dictionary: &PageValues, codes: &mut [i32]) -> Result<PageValues> {
+    let mut used = codes.to_vec();
+    used.sort_unstable();
+    used.dedup();
+    let mut left = &dictionary.bytes[..];
+    let mut bytes = Vec::new();
+    let mut next = 0;
+    for &code in &used {
+        for _ in next..code {
+            take_entry(&mut left)?;
+        }
+        let entry = take_entry(&mut left)?;
+        bytes.extend_from_slice(&(entry.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(entry);
+        next = code + 1;
+    }
+    for code in codes {
+        *code = used.partition_point(|other| *other < *code) as i32;
+    }
+    Ok(PageValues::of_dictionary(bytes.into(), used.len()))
+}
+
+/// Takes a byte string, which is stored behind its length, from the start of a dictionary.
+#[inline]
+fn take_entry<'a>(left: &mut &'a [u8]) -> Result<&'a [u8], Damage> {
+    let (length, rest) = left.split_first_chunk::<4>().ok_or(TRUNCATED_DICTIONARY)?;
+    let length = u32::from_le_bytes(*length) as usize;
+    let (entry, rest) = rest.split_at_checked(length).ok_or(TRUNCATED_DICTIONARY)?;
+    *left = rest;
+    Ok(entry)
 }
 
 /// Returns the values of `dictionary` as an array of type `kind`. Errors: those of [`coded`].
@@ -209,7 +261,7 @@ fn numbers<T: ArrowPrimitiveType, const N: usize>(
     wanted: &Wanted,
 ) -> Result<PrimitiveArray<T>> {
     let (values, _) = dictionary.bytes.as_chunks();
-    let values = values.get(..dictionary.count).ok_or_else(|| corrupt("a truncated dictionary"))?;
+    let values = values.get(..dictionary.count).ok_or(TRUNCATED_DICTIONARY)?;
     let found = codes.iter().map(|&code| read(values[code as usize])).collect();
     Ok(PrimitiveArray::new(
         spread::<T::Native>(found, wanted.present.as_ref()).into(),
@@ -245,24 +297,19 @@ pub(super) fn dictionary_texts(dictionary: &PageValues) -> Result<StringArray> {
     )?)
 }
 
-/// Reads the byte strings of a dictionary, each of which is stored behind its length. Returns their
-/// running ends, which begin with zero, and all bytes.
+/// Reads the byte strings of a dictionary. Returns their running ends, which begin with zero, and all
+/// bytes.
 fn byte_strings(dictionary: &PageValues) -> Result<(Vec<i32>, Vec<u8>)> {
-    let short = || corrupt("a truncated dictionary");
     let (mut page, count) = (&dictionary.bytes[..], dictionary.count);
     if count > page.len() / 4 {
-        return Err(short());
+        return Err(TRUNCATED_DICTIONARY.into());
     }
     let (mut ends, mut bytes) =
         (Vec::with_capacity(count + 1), Vec::with_capacity(page.len() - count * 4));
     ends.push(0);
     for _ in 0..count {
-        let (length, rest) = page.split_first_chunk().ok_or_else(short)?;
-        let (value, rest) =
-            rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(short)?;
-        bytes.extend_from_slice(value);
+        bytes.extend_from_slice(take_entry(&mut page)?);
         ends.push(i32::try_from(bytes.len())?);
-        page = rest;
     }
     Ok((ends, bytes))
 }

@@ -419,8 +419,9 @@ fn does_no_harm(
     let check = |columns: &FetchedColumns<Bytes>, leaf: usize, rows: Rows, count: usize| {
         // The Parquet library may panic on corrupt pages, so it must not see them.
         let parts = [PagePart::All, PagePart::Levels];
-        let is_ours =
-            parts.iter().all(|&part| matches!(columns.read_leaf(leaf, part), Ok(Some(_))));
+        let is_ours = parts
+            .iter()
+            .all(|&part| matches!(columns.read_leaf(leaf, part, chosen.len()), Ok(Some(_))));
         if let Some(Ok(found)) = is_ours.then(|| columns.decode(&[leaf], rows)) {
             assert_eq!(found.num_rows(), count);
             found.column(0).to_data().validate_full().unwrap();
@@ -461,9 +462,8 @@ fn fuzz_corrupt_pages_do_no_harm() {
     }
 }
 
-/// The question whether rows have values must decompress and read only the levels.
 #[test]
-fn presence_of_values_reads_only_levels() {
+fn presence_and_early_rows_read_only_the_beginning_of_a_page() {
     const ROWS: usize = 100_000;
     let numbers: Vec<Option<u32>> =
         (0..ROWS as u32).map(|n| (n.is_multiple_of(3) || n > 9_000).then_some(n)).collect();
@@ -491,6 +491,13 @@ fn presence_of_values_reads_only_levels() {
         let expected = BooleanArray::from_iter(numbers.iter().map(|number| Some(number.is_some())));
         assert_eq!(columns.presence(leaf, None).unwrap(), expected, "leaf {leaf}");
     }
+    let early = [8_990..9_010, 9_100..9_101];
+    let found = columns.decode(&[0, 1], Rows::Only(&early)).unwrap();
+    let rows = early.into_iter().flatten();
+    let expected: StringArray = rows.map(|row| numbers[row].map(text)).collect();
+    for column in found.columns() {
+        assert_eq!(cast(column, &DataType::Utf8).unwrap().as_string::<i32>(), &expected);
+    }
 }
 
 /// If a new type or encoding went to the Parquet library, reads would become slower without any
@@ -506,7 +513,7 @@ fn all_types_are_decoded_here() {
     for kind in 0..KINDS {
         for leaf in [kind, KINDS + kind] {
             assert!(decoder.is_decoded_here(leaf), "leaf {leaf}");
-            assert!(decoder.read_leaf(leaf, PagePart::All).unwrap().is_some(), "leaf {leaf}");
+            assert!(decoder.read_leaf(leaf, PagePart::All, 1000).unwrap().is_some(), "leaf {leaf}");
         }
     }
 }
