@@ -14,6 +14,12 @@ use crate::{budget::Claim, ingester::Ingester, live::TenantLive, live_memory::me
 /// If a push has waited this long for memory, the blocks that hold it may be stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 
+/// A log may exceed its limit by this many times that limit, if the excess is repeated text. Such text takes
+/// no memory, and is replayed several times as fast as other spans.
+const REPEATED_PER_LOG_BYTES: u64 = 3;
+/// The excess is also at most one part in this many of the free disk, which may be sized for the limit alone.
+const FREE_DISK_DIVISOR: u64 = 10;
+
 impl Ingester {
     /// Waits until there is room for a request, and claims its memory. Errors: `Unavailable` after
     /// `room_wait`, or at once if too many requests wait.
@@ -88,8 +94,11 @@ impl Ingester {
 
     /// If the log is too long, cuts the head blocks that need its oldest segments. Otherwise one
     /// quiet tenant would keep the segments of all others, and a replay would read them all.
-    pub(crate) fn cut_oldest(self: &Arc<Self>) {
-        for (tenant, number) in self.segments.head_blocks_beyond(self.settings.log_max) {
+    pub(crate) async fn cut_oldest(self: &Arc<Self>) {
+        let longest = self.settings.log_max;
+        let spare_bytes = self.log.free_bytes().await / FREE_DISK_DIVISOR;
+        let exempt_bytes = longest.bytes.saturating_mul(REPEATED_PER_LOG_BYTES).min(spare_bytes);
+        for (tenant, number) in self.segments.head_blocks_beyond(longest, exempt_bytes) {
             self.cut_early(tenant, number, "log");
         }
     }

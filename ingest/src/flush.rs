@@ -44,7 +44,7 @@ impl Ingester {
         live: Arc<TenantLive>,
         sealed: Arc<SealedHeadBlock>,
     ) {
-        self.metrics.add_waiting(&tenant, sealed.wire_bytes);
+        self.metrics.add_waiting(&tenant, sealed.span_bytes);
         tokio::spawn(async move {
             let mut pause = RETRY_FIRST;
             let mut is_retry = false;
@@ -55,10 +55,10 @@ impl Ingester {
                 pause = retry_pause(pause).await;
             }
             // Free the memory first, because pushes may wait for it.
-            let wire_bytes = sealed.wire_bytes;
+            let span_bytes = sealed.span_bytes;
             drop(sealed);
             self.remove_segments().await;
-            self.metrics.remove_waiting(&tenant, wire_bytes);
+            self.metrics.remove_waiting(&tenant, span_bytes);
             // The next head block may have become full while it had to wait for this one.
             let size = live.size();
             self.metrics.live(&tenant, &size);

@@ -69,7 +69,8 @@ const QUARANTINE_CHECK_PERIOD: Duration = Duration::from_secs(3600);
 pub struct IngesterSettings {
     /// A head block is cut when its oldest span has been live for this long.
     pub max_block_duration: Duration,
-    /// A head block is cut at this many bytes of spans, measured as they were sent.
+    /// A head block is cut at this many bytes of spans, measured as they were sent, but with
+    /// repeated text once.
     pub max_block_bytes: u64,
     /// A head block is cut at this many spans.
     pub max_block_spans: usize,
@@ -77,9 +78,9 @@ pub struct IngesterSettings {
     pub closing_max: Duration,
     /// How often the age of live spans is checked.
     pub flush_check_period: Duration,
-    /// The most bytes of a tenant's spans (as sent) that may wait for their blocks. Beyond it no
-    /// head block is cut, and pushes wait once the current head block cannot grow any more. So a
-    /// tenant has at most this much in memory, plus two head blocks.
+    /// The most bytes of a tenant's spans (in the measure of `max_block_bytes`) that may wait for
+    /// their blocks. Beyond it no head block is cut, and pushes wait once the current head block
+    /// cannot grow any more. So a tenant has at most this much in memory, plus two head blocks.
     pub waiting_bytes_max: u64,
     /// How long a push waits for room before it is refused.
     pub room_wait: Duration,
@@ -215,7 +216,7 @@ impl Ingester {
     /// possible, but may grow until [`is_at_limit`](Self::is_at_limit).
     pub(crate) fn has_usual_size(&self, open: &OpenSize) -> bool {
         open.spans >= self.settings.max_block_spans
-            || open.wire_bytes >= self.settings.max_block_bytes
+            || open.span_bytes >= self.settings.max_block_bytes
             || open.memory_bytes >= self.settings.memory.head_block_bytes_max()
     }
 
@@ -226,7 +227,7 @@ impl Ingester {
     pub(crate) fn is_at_limit(&self, size: &LiveSize) -> bool {
         let growth = if size.is_closing { GROWTH_WHILE_CLOSING } else { 1 };
         size.open.spans >= self.settings.max_block_spans.saturating_mul(growth)
-            || size.open.wire_bytes >= self.settings.max_block_bytes.max(GROWN_BLOCK_BYTES)
+            || size.open.span_bytes >= self.settings.max_block_bytes.max(GROWN_BLOCK_BYTES)
             || size.open.memory_bytes >= self.settings.memory.head_block_bytes_max()
     }
 
@@ -266,7 +267,7 @@ impl Ingester {
                 };
                 self.cut_if_due(&tenant, &live, &size, is_old);
             }
-            self.cut_oldest();
+            self.cut_oldest().await;
             if quarantine_checked.is_none_or(|last| last.elapsed() >= QUARANTINE_CHECK_PERIOD) {
                 quarantine_checked = Some(Stopwatch::start());
                 // An idle ingester has no flush that would clean up after failed writes and removals.
@@ -514,7 +515,7 @@ impl Ingester {
             .iter()
             .map(|entry| self.log.append(&tenant, log::record(entry.head_block, &entry.payload)));
         let segments = try_join_all(appending).await?;
-        for (entry, segment) in entries.iter().zip(segments) {
+        for (entry, &segment) in entries.iter().zip(&segments) {
             if self.segments.note(&tenant, entry.head_block, segment, entry.payload.bytes() as u64)
             {
                 self.log.note_acknowledged(&tenant, entry.head_block, segment);
@@ -522,10 +523,13 @@ impl Ingester {
         }
         drop(under_way);
         let now = self.clock.now_unix_nano();
-        let (mut size, mut new_traces) = (live.size(), 0);
-        for entry in entries {
-            let (now_live, added) = live.add(&entry, now)?;
-            (size, new_traces) = (now_live, new_traces + added as u64);
+        let mut size = live.size();
+        let mut new_traces = 0;
+        for (entry, segment) in entries.into_iter().zip(segments) {
+            let added = live.add(&entry, now)?;
+            self.segments.note_repeated(segment, added.repeated_bytes);
+            size = added.size;
+            new_traces += added.new_traces as u64;
         }
         drop(room);
         self.metrics.live(&tenant, &size);

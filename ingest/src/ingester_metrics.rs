@@ -110,7 +110,7 @@ impl IngesterMetrics {
     pub fn live(&self, tenant: &TenantId, size: &LiveSize) {
         let label = &[self.tenants.label(tenant.as_str())];
         self.live_traces.with_label_values(label).set(size.traces as i64);
-        let bytes = size.open.wire_bytes + size.waiting_bytes;
+        let bytes = size.open.span_bytes + size.waiting_bytes;
         self.live_trace_bytes.with_label_values(label).set(bytes as i64);
     }
 

@@ -82,8 +82,8 @@ pub struct SealedHeadBlock {
     pub memory: Claim,
     /// The number of its traces.
     pub traces: usize,
-    /// The size of its spans as they were sent.
-    pub wire_bytes: u64,
+    /// The size of its spans as they were sent, with repeated text once.
+    pub span_bytes: u64,
     /// The log records that have not met their spans.
     pub log_records: Arc<LogRecords>,
     logs: Option<LogAccount>,
@@ -162,9 +162,15 @@ impl HeadBlock {
         self.builder.is_empty() && self.logs.is_none()
     }
 
-    /// Adds a checked payload, and counts its memory.
-    fn append(&mut self, live: &TenantLive, payload: &Payload, now_unix_nano: u64) -> Result<()> {
+    /// Returns the size of the spans as they were sent, with repeated text once.
+    fn span_bytes(&self) -> u64 {
+        self.builder.wire_bytes().saturating_sub(self.builder.repeated_bytes())
+    }
+
+    /// Adds a checked payload, and counts its memory. Returns the size of its repeated text.
+    fn append(&mut self, live: &TenantLive, payload: &Payload, now_unix_nano: u64) -> Result<u64> {
         let spans = self.builder.len();
+        let repeated_before = self.builder.repeated_bytes();
         if self.is_empty() {
             self.since_unix_nano = now_unix_nano;
         }
@@ -175,7 +181,7 @@ impl HeadBlock {
         } else {
             self.count_memory(payload.bytes(), (self.builder.len() - spans) as u64);
         }
-        Ok(())
+        Ok(self.builder.repeated_bytes() - repeated_before)
     }
 
     /// Claims the memory of new `spans` from a request of `request_bytes`, and that by which the builder has
@@ -212,6 +218,7 @@ impl HeadBlock {
     /// Moves all spans out of the head block, to be written as `block`.
     fn take_spans(&mut self, block: FutureBlock, wal: Vec<WalRange>) -> Arc<SealedHeadBlock> {
         let set = self.snapshot();
+        let span_bytes = self.span_bytes();
         let mut builder = std::mem::take(&mut self.builder);
         self.overhead_bytes = 0;
         self.large_value_bytes = 0;
@@ -223,7 +230,7 @@ impl HeadBlock {
             wal,
             memory: self.memory.take(),
             traces: builder.traces_len(),
-            wire_bytes: builder.wire_bytes(),
+            span_bytes,
             log_records: Arc::new(std::mem::take(builder.waiting_records())),
             logs: self.logs.take(),
         })
@@ -261,7 +268,7 @@ impl HeadBlock {
             is_empty: self.is_empty(),
             spans: self.builder.len(),
             traces: self.builder.traces_len(),
-            wire_bytes: self.builder.wire_bytes(),
+            span_bytes: self.span_bytes(),
             memory_bytes: self.memory.bytes(),
             since_unix_nano: self.since_unix_nano,
         }
@@ -276,7 +283,8 @@ pub struct OpenSize {
     pub is_empty: bool,
     pub spans: usize,
     pub traces: usize,
-    pub wire_bytes: u64,
+    /// The size of its spans as they were sent, with repeated text once.
+    pub span_bytes: u64,
     pub memory_bytes: u64,
     pub since_unix_nano: u64,
 }
@@ -302,12 +310,23 @@ pub struct LiveSize {
     /// The number of closed and sealed head blocks. Unlike in `waiting_bytes`, the closing one does
     /// not count.
     pub waiting: usize,
-    /// The size of all head blocks except the open one, as their spans were sent.
+    /// The size of all head blocks except the open one, in the measure of [`OpenSize::span_bytes`].
     pub waiting_bytes: u64,
     /// The memory of the closed and sealed head blocks.
     pub waiting_memory_bytes: u64,
     /// The memory of all head blocks.
     pub memory_bytes: u64,
+}
+
+/// The effect of adding an [`Entry`].
+#[derive(Debug, Clone, Copy)]
+pub struct Added {
+    /// The new size of the tenant's live spans.
+    pub size: LiveSize,
+    /// The number of traces that are new in the head block.
+    pub new_traces: usize,
+    /// The size of the text that the head block had already.
+    pub repeated_bytes: u64,
 }
 
 /// The part of a push that belongs to one head block. The head block is not sealed while the entry
@@ -417,22 +436,22 @@ impl TenantLive {
         Ok(entries)
     }
 
-    /// Adds the spans of an entry, which are in the log. Returns the new size of the tenant's live
-    /// spans, and how many traces are new in the head block. Errors: `Internal` if a request fails
+    /// Adds the spans of an entry, which are in the log. Errors: `Internal` if a request fails
     /// the check that it passed before.
-    pub fn add(&self, entry: &Entry, now_unix_nano: u64) -> Result<(LiveSize, usize)> {
+    pub fn add(&self, entry: &Entry, now_unix_nano: u64) -> Result<Added> {
         let mut state = self.state.lock();
         let head_block = state
             .growing()
             .find(|head_block| head_block.number == entry.head_block)
             .ok_or_else(|| Error::internal("a head block was sealed during a push"))?;
         let traces = head_block.builder.traces_len();
-        head_block.append(self, &entry.payload, now_unix_nano)?;
+        let repeated_bytes = head_block.append(self, &entry.payload, now_unix_nano)?;
         let new_traces = head_block.builder.traces_len() - traces;
-        Ok((state.size(), new_traces))
+        Ok(Added { size: state.size(), new_traces, repeated_bytes })
     }
 
-    /// Adds the spans of a log record during a replay, and returns their head block.
+    /// Adds the spans of a log record during a replay. Returns their head block, and the size of the
+    /// text that it had already.
     /// If the record names a head block that is not live, that head block comes back as a closed
     /// one. Records of the first release name none, so their spans go to the open head block.
     /// Errors: see [`add`](Self::add).
@@ -442,7 +461,7 @@ impl TenantLive {
         head_block: Option<u64>,
         position: Position,
         now_unix_nano: u64,
-    ) -> Result<HeadBlockMemory> {
+    ) -> Result<(HeadBlockMemory, u64)> {
         let mut state = self.state.lock();
         let number = head_block.unwrap_or(state.open.number);
         if !state.growing().any(|head_block| head_block.number == number) {
@@ -457,9 +476,9 @@ impl TenantLive {
         }
         let first = || record_range(self.log.id(), head_block, position);
         target.restored.get_or_insert_with(first).last = position.number();
-        target.append(self, payload, now_unix_nano)?;
+        let repeated_bytes = target.append(self, payload, now_unix_nano)?;
         target.limit_replayed_log_records();
-        Ok(self.memory_of(target))
+        Ok((self.memory_of(target), repeated_bytes))
     }
 
     /// Seals the spans that a replay has added to a head block so far, for an early block. The
@@ -662,11 +681,11 @@ impl State {
 
     fn size(&self) -> LiveSize {
         let open = self.open.size();
-        let closed = || self.closed.iter().chain(&self.closing).map(|own| &own.builder);
-        let traces = closed().map(SpanBuilder::traces_len);
+        let closed = || self.closed.iter().chain(&self.closing);
+        let traces = closed().map(|head_block| head_block.builder.traces_len());
         let traces = traces.chain(self.sealed.iter().map(|head_block| head_block.traces));
-        let closed = closed().map(SpanBuilder::wire_bytes);
-        let sealed = self.sealed.iter().map(|head_block| head_block.wire_bytes);
+        let closed = closed().map(HeadBlock::span_bytes);
+        let sealed = self.sealed.iter().map(|head_block| head_block.span_bytes);
         let claims = self.closed.iter().map(|head_block| &head_block.memory);
         let claims = claims.chain(self.sealed.iter().map(|head_block| &head_block.memory));
         let waiting_memory_bytes: u64 = claims.map(Claim::bytes).sum();

@@ -136,6 +136,11 @@ pub trait Log: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Returns how many more bytes the storage of the log can take, or 0 if that is not known.
+    async fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Removes closed segments, many at the same time. They need not exist. Errors: `Unavailable`;
     /// then any of them may be left.
     async fn remove(&self, segments: &[u64]) -> Result<()>;

@@ -193,8 +193,10 @@ impl Ingester {
             }
             counts.is_of_first_release |= head_block.is_none();
             let payload = Payload::of_record(payload)?;
-            let restored = self.tenant(&tenant).restore(&payload, head_block, position, now)?;
+            let (restored, repeated_bytes) =
+                self.tenant(&tenant).restore(&payload, head_block, position, now)?;
             self.segments.note(&tenant, restored.number, segment, bytes);
+            self.segments.note_repeated(segment, repeated_bytes);
             summary.requests += 1;
             // Pushes cut a head block of this size at the latest. Encoding a larger one would take
             // too much memory.

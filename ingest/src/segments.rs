@@ -34,6 +34,8 @@ struct State {
 struct Contents {
     needed_by: BTreeSet<(TenantId, u64)>,
     bytes: u64,
+    /// The part of `bytes` that is text which its head block had already.
+    repeated_bytes: u64,
 }
 
 impl State {
@@ -111,6 +113,15 @@ impl SegmentUse {
         self.state.lock().segments.entry(segment).or_default().bytes += bytes;
     }
 
+    /// Records that a further `bytes` of those noted for `segment` are repeated text.
+    pub fn note_repeated(&self, segment: u64, bytes: u64) {
+        if bytes > 0
+            && let Some(contents) = self.state.lock().segments.get_mut(&segment)
+        {
+            contents.repeated_bytes = contents.bytes.min(contents.repeated_bytes + bytes);
+        }
+    }
+
     /// Records that all segments up to `segment` are closed.
     pub fn note_closed(&self, segment: u64) {
         self.state.lock().advance(segment + 1);
@@ -161,13 +172,22 @@ impl SegmentUse {
     }
 
     /// Returns the head blocks that must become blocks, so that the needed segments are at most
-    /// `longest`. These head blocks have spans in the oldest segments.
-    pub fn head_blocks_beyond(&self, longest: LogLength) -> BTreeSet<(TenantId, u64)> {
+    /// `longest`. These head blocks have spans in the oldest segments. Up to `exempt_bytes` of
+    /// repeated text do not count.
+    pub fn head_blocks_beyond(
+        &self,
+        longest: LogLength,
+        mut exempt_bytes: u64,
+    ) -> BTreeSet<(TenantId, u64)> {
         let state = self.state.lock();
-        let (mut segments, mut bytes) = (0, 0);
+        let mut segments = 0;
+        let mut bytes = 0;
         let needed = state.segments.values().rev().filter(|found| !found.needed_by.is_empty());
         let beyond = needed.skip_while(|contents| {
-            (segments, bytes) = (segments + 1, bytes + contents.bytes);
+            let exempted = contents.repeated_bytes.min(exempt_bytes);
+            exempt_bytes -= exempted;
+            segments += 1;
+            bytes += contents.bytes - exempted;
             segments <= longest.segments && bytes <= longest.bytes
         });
         beyond.flat_map(|contents| contents.needed_by.iter().cloned()).collect()
@@ -234,7 +254,7 @@ mod tests {
             log.note(&tenant, segment * 10, segment, 100);
         }
         let beyond = |segments, bytes| -> Vec<u64> {
-            let found = log.head_blocks_beyond(LogLength { segments, bytes });
+            let found = log.head_blocks_beyond(LogLength { segments, bytes }, 0);
             found.into_iter().map(|(_, head_block)| head_block).collect()
         };
         assert_eq!(beyond(5, 500), [0u64; 0]);
@@ -242,6 +262,22 @@ mod tests {
         assert_eq!(beyond(5, 499), [10]);
         log.note_flushed(&tenant, 30);
         assert_eq!(beyond(3, 500), [10], "a segment that nobody needs does not count");
+    }
+
+    #[test]
+    fn repeated_text_is_exempt_up_to_a_limit() {
+        let log = SegmentUse::default();
+        for segment in 1..=5 {
+            log.note(&TenantId::single(), segment * 10, segment, 100);
+            log.note_repeated(segment, 90);
+        }
+        let beyond = |bytes, exempt_bytes| {
+            log.head_blocks_beyond(LogLength { segments: 5, bytes }, exempt_bytes).len()
+        };
+        assert_eq!(beyond(50, u64::MAX), 0);
+        assert_eq!(beyond(49, u64::MAX), 1);
+        assert_eq!(beyond(100, 200), 2);
+        assert_eq!(beyond(100, 0), 4);
     }
 
     #[test]

@@ -593,13 +593,14 @@ fn restrict(_: &FilePath) -> io::Result<()> {
 /// Returns how many bytes this user may still write to the disk, or None if the system does not
 /// say.
 #[cfg(unix)]
-fn free_bytes(folder: &FilePath) -> Option<u64> {
+pub fn free_bytes(folder: &FilePath) -> Option<u64> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
+/// Returns None: only Unix reports the free bytes of a disk.
 #[cfg(not(unix))]
-fn free_bytes(_: &FilePath) -> Option<u64> {
+pub fn free_bytes(_: &FilePath) -> Option<u64> {
     None
 }
 

@@ -54,7 +54,7 @@ mod upload;
 
 use std::{sync::Arc, time::Duration};
 
-pub use cache::{CacheMetrics, CachedStore, DiskCache, Uncached};
+pub use cache::{CacheMetrics, CachedStore, DiskCache, Uncached, free_bytes};
 pub use durable::DurableLocal;
 use environment::Environment;
 pub use metered::{MeteredStore, StoreMetrics};

@@ -10,8 +10,10 @@ use skein_base::clock::SystemClock;
 use skein_catalog::{CatalogMetrics, poll::Poller};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::KeyValue,
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
+use skein_spans::value::key_value;
 use skein_store::StorageSettings;
 use skein_testkit::faults::{FaultyStore, Request};
 
@@ -106,12 +108,17 @@ impl Process {
 
 /// Returns a request with one span, whose ids are made of `number`.
 fn request(number: u64) -> Bytes {
+    request_with(number, Vec::new())
+}
+
+fn request_with(number: u64, attributes: Vec<KeyValue>) -> Bytes {
     let span = Span {
         trace_id: u128::from(number + 1).to_be_bytes().to_vec(),
         span_id: (number + 1).to_be_bytes().to_vec(),
         name: "x".repeat(REQUEST_BYTES - 60),
         start_time_unix_nano: 1_700_000_000_000_000_000 + number,
         end_time_unix_nano: 1_700_000_000_000_000_100 + number,
+        attributes,
         ..Default::default()
     };
     let scope_spans = vec![ScopeSpans { spans: vec![span], ..Default::default() }];
@@ -196,7 +203,7 @@ async fn pushes_wait_only_when_too_many_bytes_do() {
     // Two head blocks come on top of the limit: the last one that was cut, and the open one.
     let head_block_bytes = (BLOCK_SPANS_MAX * REQUEST_BYTES) as u64;
     assert!(
-        size.waiting_bytes + size.open.wire_bytes < WAITING_BYTES_MAX + 2 * head_block_bytes,
+        size.waiting_bytes + size.open.span_bytes < WAITING_BYTES_MAX + 2 * head_block_bytes,
         "too much is live: {size:?}"
     );
     assert_eq!(process.metric("skein_ingester_delayed_pushes_total"), 1.0);
@@ -343,11 +350,44 @@ async fn a_quiet_tenant_does_not_keep_a_long_log() {
         process.push(&quiet, segment).await.unwrap();
         process.push(&busy, segment).await.unwrap();
         process.flush(&busy).await;
-        process.ingester.cut_oldest();
+        process.ingester.cut_oldest().await;
     }
     let segments = || crate::wal::open_segments(folder.path()).unwrap().len();
     process.until("only the open segment to be left", || segments() == 1).await;
     assert_eq!(process.spans(&quiet).0, 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_text_cuts_no_block_until_the_log_has_four_times_its_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let tenant = TenantId::single();
+    let start = || {
+        let settings = IngesterSettings {
+            max_block_bytes: 50_000,
+            log_max: LogLength { segments: 100, bytes: 100_000 },
+            ..small_blocks()
+        };
+        Process::start(folder.path(), Arc::new(InMemory::new()), settings)
+    };
+    let prompt: String = (10_000..12_000).map(|number| number.to_string()).collect();
+    let push_all = async |process: &Process, numbers: std::ops::Range<u64>| {
+        for number in numbers {
+            let request = request_with(number, vec![key_value("prompt", &prompt.as_str().into())]);
+            process.ingester.clone().push(tenant.clone(), Payload::Otlp(request)).await.unwrap();
+        }
+        process.ingester.cut_oldest().await;
+        process.ingester.tenant(&tenant).size().open
+    };
+    let earlier = start().await;
+    let open = push_all(&earlier, 0..20).await;
+    assert_eq!(open.spans, 20);
+    assert!(!earlier.ingester.has_usual_size(&open), "{open:?}");
+    earlier.ingester.stop(false).await.unwrap();
+    drop(earlier);
+
+    let process = start().await;
+    assert_eq!(push_all(&process, 20..38).await.spans, 38);
+    assert_eq!(push_all(&process, 38..40).await.spans, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -121,7 +121,7 @@ fn columns_and_the_chunks_of_queries_count_as_memory() {
     let live = open(dir.path());
     let push = || {
         let entries = live.enter(Payload::Otlp(request.clone().into())).unwrap();
-        live.add(&entries[0], 1).unwrap().0.memory_bytes
+        live.add(&entries[0], 1).unwrap().size.memory_bytes
     };
     assert!(push() > 100 * 200, "an empty column takes 200 bytes");
     for _ in 0..50 {

@@ -106,6 +106,11 @@ impl Log for DiskLog {
         true
     }
 
+    async fn free_bytes(&self) -> u64 {
+        let found = self.blocking(|wal| Ok(skein_store::free_bytes(wal.dir()))).await;
+        found.ok().flatten().unwrap_or(0)
+    }
+
     async fn remove(&self, segments: &[u64]) -> Result<()> {
         let segments: Vec<SegmentId> = segments.iter().copied().map(SegmentId::new).collect();
         self.blocking(move |wal| {
