@@ -216,6 +216,12 @@ impl SpanBuilder {
         self.heap.replaced_bytes()
     }
 
+    /// Returns the part of the large values that the heap had already.
+    #[inline]
+    pub fn repeated_bytes(&self) -> u64 {
+        self.heap.replaced_bytes() - self.heap.heap_bytes()
+    }
+
     /// Returns the most bytes that the heap has saved for one trace. Reading that trace takes them again.
     pub fn trace_repeats_max(&self) -> u64 {
         self.repeats.largest
@@ -224,7 +230,7 @@ impl SpanBuilder {
     /// Charges the bytes that the heap has saved since the last call to `rows` of the newest chunk.
     #[inline]
     pub(super) fn note_repeats(&mut self, rows: Range<usize>) {
-        let all = self.heap.replaced_bytes() - self.heap.heap_bytes();
+        let all = self.repeated_bytes();
         let new = all - mem::replace(&mut self.repeats.all, all);
         if new == 0 {
             return;

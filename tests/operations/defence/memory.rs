@@ -81,13 +81,13 @@ fn the_shares_are_those_of_the_manual() {
         let divisor: u64 = rest.split(' ').next().unwrap().parse().unwrap();
         assert_eq!(server.client().metric(metric), Some((LIMIT / divisor) as f64), "{part}");
     }
-    // By the manual's rule, 512 MiB keep 44 MB live: 36 requests of 1.15 MB, but not 40.
+    // By the manual's rule, 512 MiB keep 44 MB live: 40 requests of 1.07 MB, but not 44.
     assert!(manual.contains("12 × the bytes that should stay live"));
     let cuts = || server.client().metric("skein_ingester_early_cuts_total");
-    send_all(server.client(), 4, 9);
+    send_all(server.client(), 4, 10);
     assert_eq!(cuts(), None);
     // Earlier numbers would repeat their text, which takes no memory again.
-    for number in 36..40 {
+    for number in 40..44 {
         wait(deliver(server.client(), &format!("t{}", number % 4), number, SPANS));
     }
     assert!(cuts() >= Some(1.0));

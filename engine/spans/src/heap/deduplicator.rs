@@ -1,9 +1,18 @@
 //! [`Deduplicator`]: fills the heap of a builder, and turns its large values into references.
 //!
-//! Finding the end of a chunk costs several times as much as comparing it. So two shortcuts come first: a
-//! value is looked up whole, and after a known chunk, the one that followed it last time is tried.
+//! Finding the end of a chunk costs several times as much as comparing it. So a known chunk is found without
+//! that, by a *key* that depends only on the rest of the value:
+//!
+//! | chunk | its key is a hash of |
+//! |---|---|
+//! | more of its value follows it | its first bytes |
+//! | it ends its value | its first bytes and its length |
+//! | an earlier chunk has that key | all its bytes |
 
-use std::{hash::BuildHasher, ops::Range, sync::Arc};
+use std::{
+    hash::{BuildHasher, Hash},
+    sync::Arc,
+};
 
 use arrow::buffer::Buffer;
 use fastcdc::v2020::FastCDC;
@@ -26,23 +35,17 @@ const CHUNK_BYTES_MAX: usize = 8 << 10;
 /// The heap grows in parts of at most this size, so that it is never copied as a whole.
 const PART_BYTES_MAX: usize = 1 << 20;
 
-/// Distinct bytes in the heap.
+/// Distinct bytes in the heap. They lie within one part.
 #[derive(Debug, Clone, Copy)]
 struct Chunk {
     offset: u64,
-    hash: u64,
-    length: u32,
-    /// The number of the chunk that followed it last time, unless that one ended a value.
-    follower: Option<u32>,
+    key: u32,
+    length: u16,
+    /// True if it ends with its value, and perhaps not where the content of a longer one would end it.
+    is_last: bool,
 }
 
-/// A distinct value.
-#[derive(Debug, Clone)]
-struct Known {
-    hash: u64,
-    /// Its place in [`Deduplicator::references`].
-    reference: Range<usize>,
-}
+const _: () = assert!(CHUNK_BYTES_MAX < u16::MAX as usize);
 
 /// Keeps each chunk of a builder's large values once. Equal values get equal references.
 #[derive(Debug, Default)]
@@ -54,9 +57,10 @@ pub struct Deduplicator {
     open: Vec<u8>,
     open_offset: u64,
     chunks: Vec<Chunk>,
-    chunks_by_hash: HashTable<u32>,
-    values: HashTable<Known>,
-    references: Vec<u8>,
+    /// Positions in `chunks`.
+    chunks_by_key: HashTable<u32>,
+    /// The last result of [`reference_to`](Self::reference_to).
+    reference: Vec<u8>,
     hasher: FixedState,
     replaced_bytes: u64,
     returned_bytes: u64,
@@ -108,89 +112,78 @@ impl Deduplicator {
 
     /// Returns the reference for `value`, and adds its new chunks to the heap.
     pub(crate) fn reference_to(&mut self, value: &[u8]) -> &[u8] {
-        let hash = self.hasher.hash_one(value);
-        let is_same = |known: &Known| known.hash == hash && self.is_value_of(known, value);
-        let place = match self.values.find(hash, is_same) {
-            Some(known) => known.reference.clone(),
-            None => self.add_value(value, hash),
-        };
-        self.replaced_bytes += value.len() as u64;
-        self.returned_bytes += place.len() as u64;
-        &self.references[place]
-    }
-
-    fn is_value_of(&self, known: &Known, mut value: &[u8]) -> bool {
-        let reference = Reference::of(&self.references[known.reference.clone()]);
-        for mut range in reference.into_iter().flat_map(Reference::ranges) {
-            while !range.is_empty() {
-                let bytes = self.bytes_from(range.start);
-                debug_assert!(!bytes.is_empty(), "a known value lies within the heap");
-                let length = bytes.len().min((range.end - range.start) as usize);
-                let Some(rest) = value.strip_prefix(&bytes[..length]) else { return false };
-                value = rest;
-                range.start += length as u64;
-            }
-        }
-        value.is_empty()
-    }
-
-    /// Returns the place of the new reference.
-    fn add_value(&mut self, value: &[u8], hash: u64) -> Range<usize> {
-        let mut references = std::mem::take(&mut self.references);
-        let start = references.len();
-        let mut writer = ReferenceWriter::new(&mut references);
-        let chunker = FastCDC::new(value, CHUNK_BYTES_MIN, CHUNK_BYTES_USUAL, CHUNK_BYTES_MAX);
-        let mut done = 0;
-        let mut previous: Option<u32> = None;
-        while done < value.len() {
-            let rest = &value[done..];
-            let expected = previous.and_then(|number| self.chunks[number as usize].follower);
-            let number = match expected.filter(|&number| rest.starts_with(self.bytes_of(number))) {
-                Some(number) => number,
-                None => self.intern(&value[done..chunker.cut(done, rest.len()).1]),
-            };
-            let Chunk { offset, length, .. } = self.chunks[number as usize];
+        let mut reference = std::mem::take(&mut self.reference);
+        reference.clear();
+        let mut writer = ReferenceWriter::new(&mut reference);
+        let mut rest = value;
+        while !rest.is_empty() {
+            let Chunk { offset, length, .. } = self.first_chunk_of(rest);
             writer.push(offset..offset + u64::from(length));
-            done += length as usize;
-            // The last chunk ends with its value, and not where the content of a longer one would end it.
-            if let Some(previous) = previous.filter(|_| done < value.len()) {
-                self.chunks[previous as usize].follower = Some(number);
-            }
-            previous = Some(number);
+            rest = &rest[usize::from(length)..];
         }
         writer.finish();
-        let reference = start..references.len();
-        self.references = references;
-        self.values.insert_unique(hash, Known { hash, reference: reference.clone() }, |it| it.hash);
-        reference
+        self.replaced_bytes += value.len() as u64;
+        self.returned_bytes += reference.len() as u64;
+        self.reference = reference;
+        &self.reference
     }
 
-    /// Returns the number of the chunk with these bytes, and adds it if it is new.
-    fn intern(&mut self, bytes: &[u8]) -> u32 {
-        let hash = self.hasher.hash_one(bytes);
-        let is_same = |&number: &u32| {
-            self.chunks[number as usize].hash == hash && self.bytes_of(number) == bytes
+    /// Returns the chunk with which `rest`, the end of a value, begins. Adds it if it is new.
+    fn first_chunk_of(&mut self, rest: &[u8]) -> Chunk {
+        let inner_key = self.key_of(&rest[..rest.len().min(CHUNK_BYTES_MIN)]);
+        let is_start = |chunk: &Chunk| {
+            !chunk.is_last
+                && usize::from(chunk.length) < rest.len()
+                && rest.starts_with(self.bytes_of(chunk))
         };
-        if let Some(&number) = self.chunks_by_hash.find(hash, is_same) {
-            return number;
+        if let Some(chunk) = self.find(inner_key, is_start) {
+            return chunk;
         }
+        let last_key = self.key_of((inner_key, rest.len()));
+        if let Some(chunk) = self.find(last_key, |chunk| self.bytes_of(chunk) == rest) {
+            return chunk;
+        }
+        let bytes = &rest[..first_chunk_bytes(rest)];
+        let is_last = bytes.len() == rest.len();
+        let short_key = if is_last { last_key } else { inner_key };
+        if self.find(short_key, |_| true).is_none() {
+            return self.add(short_key, bytes, is_last);
+        }
+        let whole_key = self.key_of(bytes);
+        let known = self.find(whole_key, |chunk| self.bytes_of(chunk) == bytes);
+        known.unwrap_or_else(|| self.add(whole_key, bytes, is_last))
+    }
+
+    fn key_of(&self, content: impl Hash) -> u32 {
+        (self.hasher.hash_one(content) >> u32::BITS) as u32
+    }
+
+    fn find(&self, key: u32, is_meant: impl Fn(&Chunk) -> bool) -> Option<Chunk> {
+        let is_found = |&number: &u32| {
+            let chunk = &self.chunks[number as usize];
+            chunk.key == key && is_meant(chunk)
+        };
+        let number = self.chunks_by_key.find(table_hash(key), is_found)?;
+        Some(self.chunks[*number as usize])
+    }
+
+    fn add(&mut self, key: u32, bytes: &[u8], is_last: bool) -> Chunk {
         if self.open.len() + bytes.len() > PART_BYTES_MAX {
             self.freeze();
             self.open.reserve_exact(PART_BYTES_MAX);
         }
+        let chunk = Chunk { offset: self.heap_bytes(), key, length: bytes.len() as u16, is_last };
         let number = self.chunks.len() as u32;
-        let offset = self.heap_bytes();
-        self.chunks.push(Chunk { offset, hash, length: bytes.len() as u32, follower: None });
+        self.chunks.push(chunk);
         self.open.extend_from_slice(bytes);
         let chunks = &self.chunks;
-        self.chunks_by_hash.insert_unique(hash, number, |&number| chunks[number as usize].hash);
-        number
+        let hash_of = |&number: &u32| table_hash(chunks[number as usize].key);
+        self.chunks_by_key.insert_unique(table_hash(key), number, hash_of);
+        chunk
     }
 
-    /// A chunk lies within one part.
-    fn bytes_of(&self, number: u32) -> &[u8] {
-        let chunk = &self.chunks[number as usize];
-        &self.bytes_from(chunk.offset)[..chunk.length as usize]
+    fn bytes_of(&self, chunk: &Chunk) -> &[u8] {
+        &self.bytes_from(chunk.offset)[..usize::from(chunk.length)]
     }
 
     fn bytes_from(&self, offset: u64) -> &[u8] {
@@ -231,11 +224,22 @@ impl Deduplicator {
 
     /// Estimates the memory that these values take instead. It never shrinks.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let tables = self.chunks.len() * (size_of::<Chunk>() + 2 * size_of::<u32>())
-            + self.values.len() * 2 * size_of::<Known>()
-            + self.references.len();
+        let tables = self.chunks.len() * (size_of::<Chunk>() + 2 * size_of::<u32>());
         self.heap_bytes() + self.returned_bytes + tables as u64
     }
+}
+
+/// Returns the length of the chunk with which `rest` begins.
+fn first_chunk_bytes(rest: &[u8]) -> usize {
+    let chunker = FastCDC::new(rest, CHUNK_BYTES_MIN, CHUNK_BYTES_USUAL, CHUNK_BYTES_MAX);
+    let (_, end) = chunker.cut(0, rest.len());
+    // The byte after the cut has decided on it. With that byte, the chunk is the same whatever follows it.
+    rest.len().min(end + 1)
+}
+
+/// A table uses both the lowest and the highest bits of a hash.
+fn table_hash(key: u32) -> u64 {
+    u64::from(key) << u32::BITS | u64::from(key)
 }
 
 /// Returns true if spans with a heap have a reference in place of `value`.

@@ -74,6 +74,42 @@ fn repeated_text_is_kept_once() {
 }
 
 #[test]
+fn equal_values_get_equal_references_whatever_came_between() {
+    let mut random = Random::new(seed("equal_values_get_equal_references"));
+    let text: Vec<u8> = (0..4_000).map(|_| random.bits() as u8).collect();
+    // The values end at every place of a chunk, and many share more than the bytes of a key.
+    let mut values: Vec<Vec<u8>> = (512..text.len()).map(|end| text[..end].to_vec()).collect();
+    values.extend((512..text.len()).step_by(7).map(|end| [&text[..end], &text[..]].concat()));
+    values.sort_by_cached_key(|_| random.bits());
+    let mut deduplicator = Deduplicator::default();
+    let references: Vec<Vec<u8>> =
+        values.iter().map(|value| deduplicator.reference_to(value).to_vec()).collect();
+    let heap = deduplicator.snapshot();
+    for (value, reference) in values.iter().zip(&references) {
+        assert!(*heap.value(reference) == **value);
+        assert_eq!(deduplicator.reference_to(value), reference.as_slice());
+    }
+    assert_eq!(deduplicator.heap_bytes(), heap.bytes());
+}
+
+#[test]
+fn values_that_never_repeat_take_little_more_memory() {
+    let mut random = Random::new(seed("values_that_never_repeat_take_little_more_memory"));
+    for length in [512, 600, 1_100, 2_000, 20_000] {
+        let mut deduplicator = Deduplicator::default();
+        for _ in 0..100_000 / length {
+            let value: Vec<u8> = (0..length).map(|_| random.bits() as u8).collect();
+            deduplicator.reference_to(&value);
+        }
+        let memory_bytes = deduplicator.memory_bytes();
+        assert!(
+            memory_bytes <= deduplicator.replaced_bytes() / 10 * 11,
+            "{length}: {memory_bytes}"
+        );
+    }
+}
+
+#[test]
 fn a_substring_is_found_across_each_seam() {
     let mut random = Random::new(seed("a_substring_is_found_across_each_seam"));
     let texts = histories(&mut random);
