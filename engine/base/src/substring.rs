@@ -21,8 +21,8 @@ const ESCAPE_BYTES_MAX: usize = 2 * (BACKSLASHES_MAX + "uXXXX".len());
 const MEMORY_BYTES_MIN: usize = 64 << 10;
 const MEMORY_BYTES_PER_BYTE: usize = 256;
 
-/// A compiled text. It matches by Unicode's simple case folding. A clone has search state of its own,
-/// so threads that search many short values should not share one.
+/// A compiled text. It ignores case by Unicode's simple case folding, unless it is [exact](Self::exact). A clone
+/// has search state of its own, so threads that search many short values should not share one.
 #[derive(Debug, Clone)]
 pub struct Substring {
     regex: Regex,
@@ -33,6 +33,12 @@ impl Substring {
     /// Compiles `text`. Errors: `Invalid` if it is too long.
     pub fn new(text: &str) -> Result<Self> {
         Self::compile(&regex::escape(text), text.chars().count() * CHARACTER_BYTES_MAX)
+    }
+
+    /// Works like [`new`](Self::new), but finds `text` only in its own case. That is faster, and so is
+    /// compiling it. Errors: `Invalid` if it is too long.
+    pub fn exact(text: &str) -> Result<Self> {
+        Self::compile(&format!("(?-i){}", regex::escape(text)), text.len())
     }
 
     /// Works like [`new`](Self::new), but also finds `text` where JSON has escaped any of its
@@ -125,6 +131,13 @@ mod tests {
         assert_eq!(text.find("xA.b(Äy".as_bytes()), Some(1..7));
         assert!(!text.is_in("axb(ä".as_bytes()));
         assert!(!text.is_in(br"a.b(\u00e4"));
+    }
+
+    #[test]
+    fn an_exact_text_has_one_case() {
+        let text = Substring::exact("a.B(ä").unwrap();
+        assert_eq!(text.find("A.b(Ä a.B(ä".as_bytes()), Some(7..13));
+        assert_eq!(text.match_bytes_max(), 6);
     }
 
     #[test]

@@ -210,6 +210,22 @@ mod tests {
         }
     }
 
+    /// RE2 has no word boundaries `\<` and `\>`, unlike the `regex` crate.
+    #[test]
+    fn escaped_angle_brackets_are_plain_with_and_without_a_regular_expression() {
+        for pattern in [r"(?i).*\<b\>.*", r".*\<b\>.*", r".*\<b\>.+"] {
+            let matcher = Matcher::new(pattern).unwrap();
+            let regex = compile_pattern(pattern).unwrap();
+            for (text, expected) in [("a <b> c", true), ("a b c", false)] {
+                assert_eq!(
+                    [matcher.is_match(text), regex.is_match(text)],
+                    [expected; 2],
+                    "{pattern}"
+                );
+            }
+        }
+    }
+
     #[test]
     fn random_patterns_equal_their_regular_expressions_and_matches_have_the_required_part() {
         const PARTS: [&str; 26] = [

@@ -122,6 +122,9 @@ impl Frame {
         metrics: &ScanMetrics,
     ) -> Result<Option<BooleanBuffer>> {
         let Some(literal) = required_in_any_case(pattern) else { return Ok(None) };
+        if Matcher::of(pattern)?.required_part().contains(&literal) {
+            return self.rows_that_may_have(&Substring::exact(&literal)?, needs, metrics).await;
+        }
         // In this form, the compiled literal is cached with the other patterns.
         let matcher = Matcher::of(&format!("(?i).*{}.*", regex::escape(&literal)))?;
         let Matcher::Contains(substring) = &*matcher else { return Ok(None) };
