@@ -153,17 +153,18 @@ fn one_large_value_costs_only_its_page() {
     wait(async {
         let (store, indexer) = store_of(HABITS, &[(1..201, 1)], attributes).await;
         check(&store, &indexer, &[]).await;
-        // A scan reads only that page too, so the measure is the size of the block.
+        // The prompts fill five and a half pages. A scan, too, must read only the one that it needs.
         let block_bytes = indexer.manifest(&tenant()).await.totals().bytes;
-        for bytes_per_wait in [0, 8 << 20] {
+        let scanned = without_tables(&store, &indexer).await;
+        for (store, bytes_per_wait) in [(&store, 0), (&store, 8 << 20), (&scanned, 0)] {
             let settings = EngineSettings {
                 bytes_per_wait,
                 small_block_bytes: 0,
                 ..EngineSettings::default()
             };
-            let engine = engine_with(&store, settings).await;
+            let engine = engine_with(store, settings).await;
             let found = engine.metrics(&tenant(), request(SMALL, 900), None).await.unwrap();
-            assert!(found.stats.bytes < block_bytes / 2, "{} of {block_bytes}", found.stats.bytes);
+            assert!(found.stats.bytes < block_bytes / 4, "{} of {block_bytes}", found.stats.bytes);
         }
     });
 }
