@@ -261,12 +261,50 @@ pub(super) struct ProjectedRows {
     pub(super) exemplars: Vec<Exemplar>,
 }
 
+/// The keys of a fetched chunk, one after another. An operation table has tens of thousands.
+#[derive(Debug, Default)]
+struct StoredKeys {
+    /// Positions among the labels of the chunk.
+    labels: Vec<u32>,
+    lengths: Vec<usize>,
+}
+
+impl StoredKeys {
+    /// Reads the keys of a chunk that has `label_count` labels. Errors: `Data`.
+    fn read(from: &mut Reader<'_>, label_count: usize) -> Result<Self> {
+        let mut keys = Self::default();
+        for _ in 0..from.number::<usize>()? {
+            let length: usize = from.number()?;
+            for _ in 0..length {
+                keys.labels.push(from.number()?);
+            }
+            keys.lengths.push(length);
+        }
+        match keys.labels.iter().copied().max() {
+            Some(last) if last as usize >= label_count => Err(corrupt()),
+            _ => Ok(keys),
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.lengths.len()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &[u32]> {
+        let mut end = 0;
+        self.lengths.iter().map(move |&length| {
+            end += length;
+            &self.labels[end - length..end]
+        })
+    }
+}
+
 /// A chunk that was fetched. Its rows are decoded while they are visited.
 #[derive(Debug)]
 pub struct StoredChunk {
     pub(super) place: TableChunk,
     labels: Vec<Label>,
-    keys: Vec<Vec<u32>>,
+    keys: StoredKeys,
     columns: Vec<u8>,
     /// Empty if they were not fetched.
     durations: Vec<u8>,
@@ -280,18 +318,12 @@ impl StoredChunk {
     /// Takes the decompressed parts. Errors: `Data`.
     pub(super) fn new(place: TableChunk, parts: [Vec<u8>; 4]) -> Result<Self> {
         let [head, durations, exemplars, spreads] = parts;
-        let (mut from, mut labels, mut keys) = (Reader(&head), Vec::new(), Vec::new());
+        let mut from = Reader(&head);
+        let mut labels = Vec::new();
         for _ in 0..from.number::<usize>()? {
             labels.push(Label { dimension: from.text()?.into(), value: from.bytes()?.into() });
         }
-        for _ in 0..from.number::<usize>()? {
-            let length: usize = from.number()?;
-            let key = (0..length).map(|_| from.number::<u32>()).collect::<Result<Vec<u32>>>()?;
-            if key.iter().any(|&label| label as usize >= labels.len()) {
-                return Err(corrupt());
-            }
-            keys.push(key);
-        }
+        let keys = StoredKeys::read(&mut from, labels.len())?;
         Ok(Self {
             place,
             labels,
@@ -333,7 +365,7 @@ impl StoredChunk {
     }
 
     pub(super) fn key_count(&self) -> usize {
-        self.projected.as_ref().map_or(self.keys.len(), |it| it.keys)
+        self.projected.as_ref().map_or(self.keys.count(), |it| it.keys)
     }
 
     /// Returns the value of a dimension in each key. A dropped value is `Nil`. Errors: `Data`.
@@ -347,7 +379,7 @@ impl StoredChunk {
         let own =
             |it: &Label| if &*it.dimension == dimension { value_of(&it.value) } else { Ok(None) };
         let values = self.labels.iter().map(own).collect::<Result<Vec<Option<Value>>>>()?;
-        let of_key = |key: &Vec<u32>| {
+        let of_key = |key: &[u32]| {
             key.iter().find_map(|&label| values[label as usize].clone()).unwrap_or(Value::Nil)
         };
         Ok(self.keys.iter().map(of_key).collect())
@@ -432,7 +464,7 @@ impl StoredChunk {
 
     fn next_key(&self, last: u32, from: &mut Reader<'_>) -> Result<u32> {
         let key = last.checked_add(from.number()?);
-        key.filter(|&key| (key as usize) < self.keys.len()).ok_or_else(corrupt)
+        key.filter(|&key| (key as usize) < self.keys.count()).ok_or_else(corrupt)
     }
 
     /// Decodes the rows and exemplars whose second passes `keep`. Errors: `Data`, and `Internal` if
@@ -452,6 +484,7 @@ impl StoredChunk {
             exemplars.extend(keep(super::second_of(span.start_unix_nano)).then_some((key, span)));
             Ok(())
         })?;
-        Ok(Chunk { labels: self.labels, keys: self.keys, rows, spreads, exemplars })
+        let keys = self.keys.iter().map(<[u32]>::to_vec).collect();
+        Ok(Chunk { labels: self.labels, keys, rows, spreads, exemplars })
     }
 }

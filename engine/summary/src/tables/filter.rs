@@ -9,7 +9,7 @@ use super::{
     chunk::{StoredChunk, value_of},
     classes::{class_of, is_threshold, longest_of, shortest_of},
     directory::TableDirectory,
-    key_span::{KeySpan, field_value, is_of_events, reads_events},
+    key_span::{KeySpan, field_value, is_of_events, is_same_value, reads_events},
     layout::{
         COUNTS_TABLE, DURATION, DimensionSet, EVENT_KEYS, EVENT_NAME, INSTRUMENTATION,
         KEYS_SINCE_VERSION_4, KIND, NAME, PARENT, RESOURCE, ROOT_NAME, ROOT_SERVICE, ROOT_TABLE,
@@ -329,13 +329,30 @@ impl TableFilter {
             .fields
             .iter()
             .map(|it| column_of(chunk, it, &self.resource_keys))
-            .collect::<Result<_>>()?;
+            .collect::<Result<Vec<_>>>()?;
         let mut matches = Matches { filter: self, columns, keys: Vec::new() };
-        for key in 0..chunk.key_count() as u32 {
-            let passes = matches.span(key, None).passes(self.by_key.iter())?;
+        let tested = self.tested_fields();
+        for key in 0..chunk.key_count() {
+            // Keys are sorted, so neighbours mostly differ only in fields that no condition reads.
+            let is_unchanged = |&field: &usize| {
+                let column = &matches.columns[field];
+                is_same_value(&column[key - 1], &column[key])
+            };
+            let passes = match matches.keys.last() {
+                Some(&previous) if tested.iter().all(is_unchanged) => previous,
+                _ => matches.span(key as u32, None).passes(self.by_key.iter())?,
+            };
             matches.keys.push(passes);
         }
         Ok(matches)
+    }
+
+    /// Returns the positions of the fields on which the conditions on keys depend. Any field of events
+    /// can tell how many events there are.
+    fn tested_fields(&self) -> Vec<usize> {
+        let named: Vec<&FieldRef> = self.by_key.iter().flat_map(fields_of).collect();
+        let is_tested = |field: &FieldRef| named.contains(&field) || is_of_events(field);
+        (0..self.fields.len()).filter(|&at| is_tested(&self.fields[at])).collect()
     }
 }
 

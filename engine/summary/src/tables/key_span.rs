@@ -38,6 +38,21 @@ pub(super) fn field_value(field: &FieldRef, stored: Value) -> Value {
     }
 }
 
+/// Returns true if no condition or label can tell two values apart. `0.0` equals `-0.0`, but their labels
+/// may differ.
+pub(super) fn is_same_value(one: &Value, other: &Value) -> bool {
+    matches!(
+        one,
+        Value::Nil
+            | Value::Bool(_)
+            | Value::Int(_)
+            | Value::String(_)
+            | Value::Duration(_)
+            | Value::Status(_)
+            | Value::Kind(_)
+    ) && one == other
+}
+
 /// A synthetic span that represents the spans of one table row.
 #[derive(Clone, Copy, Default)]
 pub(super) struct KeySpan<'a> {

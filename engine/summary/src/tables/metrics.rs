@@ -21,6 +21,7 @@ use super::{
     classes::{class_of, longest_of},
     cover::{Cover, Demand},
     filter::{DURATION_FIELD, EVENT_NAME_FIELD, Matches, OrScan, PARENT_FIELD, TableFilter},
+    key_span::is_same_value,
     layout::TABLES,
     precision::PLACEHOLDER,
     ranges_of, second_of,
@@ -247,8 +248,7 @@ impl TableQuery {
     fn is_same_series(&self, matches: &Matches<'_>, key: u32, other: u32) -> bool {
         self.by.iter().all(|field| {
             let [own, other] = [key, other].map(|it| matches.span(it, None).get(field));
-            // `0.0` equals `-0.0`, but their labels may differ.
-            own == other && !matches!(own, Some(Value::Float(_) | Value::Array(_)))
+            is_same_value(&own.unwrap_or(Value::Nil), &other.unwrap_or(Value::Nil))
         })
     }
 
