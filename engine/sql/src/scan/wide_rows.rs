@@ -140,7 +140,9 @@ impl WideRows {
         distinct.sort_unstable();
         distinct.dedup();
         let places = spans.iter().map(|span| distinct.partition_point(|it| it < span) as u32);
-        let selected = Selection::of(Some(UInt32Array::from_iter_values(places)));
+        // A list of rows copies each column. But with it, a few rows look up only their own resources.
+        let needs_places = distinct != spans || spans.len() < self.source.resources().len();
+        let selected = Selection::of(needs_places.then(|| UInt32Array::from_iter_values(places)));
         let runs = distinct.chunk_by(|one, next| one + 1 == *next);
         let ranges: Vec<_> = runs.map(|run| run[0] as usize..run[0] as usize + run.len()).collect();
         let columns: Vec<&SqlColumn> = scan.columns.iter().filter(|it| is_attribute(it)).collect();
