@@ -206,8 +206,11 @@ impl TraceIndex {
 
     fn row_order(&self) -> &RowOrder {
         self.by_row.get_or_init(|| {
-            let mut positions: Vec<u32> = (0..self.ids.len() as u32).collect();
-            positions.sort_unstable_by_key(|&at| self.first[at as usize]);
+            // The first row is the high half and the position the low one, so a comparison needs no look-up.
+            let packed = |(&first, at): (&u32, u64)| (u64::from(first) << 32) | at;
+            let mut sorted: Vec<u64> = self.first.iter().zip(0..).map(packed).collect();
+            sorted.sort_unstable();
+            let positions: Vec<u32> = sorted.iter().map(|&packed| packed as u32).collect();
             let ranges = || positions.iter().map(|&at| self.range(at as usize));
             let ends: Vec<u32> = ranges().map(|rows| rows.end as u32).collect();
             let before = std::iter::once(0).chain(ranges().map(|rows| rows.end));

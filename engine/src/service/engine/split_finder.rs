@@ -66,8 +66,8 @@ impl SplitFinder {
         let gone = known.as_ref().map_or(0, |known| known.gone + known.blocks.len() - old.len());
         let (ids, gone) = match known {
             Some(known) if new.is_empty() => return known,
-            Some(known) if new.len().max(gone) <= CHANGES_MAX => {
-                let mut ids = known.ids.clone();
+            known if new.len().max(gone) <= CHANGES_MAX => {
+                let mut ids = known.map(|known| known.ids.clone()).unwrap_or_default();
                 add_common_of_first(&lists, new.len(), &mut ids);
                 ids.sort();
                 ids.dedup();
