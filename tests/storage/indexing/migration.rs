@@ -4,11 +4,16 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use object_store::{ObjectStore, ObjectStoreExt};
 use skein_base::{tenant::TenantId, time::intervals::Intervals};
-use skein_catalog::manifest::Manifest;
+use skein_catalog::{
+    manifest::{IndexSegment, Manifest, manifest_path},
+    ranges::Ranges,
+    segment::{Blocks, Section, SegmentWriter},
+};
 use skein_compact::{TenantCompaction, jobs::TableLimits};
 use skein_engine::service::engine::{Engine, EngineSettings};
 use skein_query::{MetricsRequest, QueryService};
 use skein_source::live::NoLiveSpans;
+use skein_spans::{BlockId, otlp::wire::write_varint};
 use skein_testkit::world::new_catalog;
 
 use super::{
@@ -71,6 +76,10 @@ async fn ask(world: &Compactors, query: &str) -> BTreeMap<String, f64> {
     answer.series.iter().map(|it| (format!("{:?}", it.labels), it.samples[0].value)).collect()
 }
 
+async fn total(world: &Compactors, query: &str) -> f64 {
+    ask(world, query).await.values().sum()
+}
+
 #[test]
 fn a_conversion_changes_no_count_sum_or_histogram() {
     const QUERIES: [&str; 3] = [
@@ -106,22 +115,117 @@ fn a_conversion_changes_no_count_sum_or_histogram() {
     });
 }
 
+/// Kills a process at each write of the conversion. The number of spans must always be `expected`.
+async fn convert_with_kills(original: &Compactors, expected: f64) {
+    for writes in 0.. {
+        let world = original.fork(false);
+        let (process, store) = world.start_dying(writes);
+        process.cycle().await;
+        assert_eq!(total(&world, COUNT).await, expected, "{writes} writes");
+        if !store.has_failed() {
+            assert!(writes > 2 && !manifest(&world).await.has_old_counts(), "{writes} writes");
+            break;
+        }
+        assert_eq!(world.start().cycle().await.failed, 0);
+        assert!(!manifest(&world).await.has_old_counts(), "{writes} writes");
+        assert_eq!(total(&world, COUNT).await, expected, "{writes} writes");
+    }
+}
+
 #[test]
 fn a_kill_at_any_write_of_a_conversion_loses_no_count() {
     wait(async {
         let (original, recorded) = released("41340b08").await;
-        for writes in 0.. {
-            let world = original.fork(false);
-            let (process, store) = world.start_dying(writes);
-            process.cycle().await;
-            assert_eq!(ask(&world, COUNT).await.values().sum::<f64>(), recorded, "{writes} writes");
-            if !store.has_failed() {
-                assert!(writes > 2 && !manifest(&world).await.has_old_counts(), "{writes} writes");
-                break;
+        convert_with_kills(&original, recorded).await;
+    });
+}
+
+/// The release whose rollup [`append_corrections`] corrects. It has no other counts of discarded spans.
+const CORRECTED_RELEASE: &str = "41340b08";
+const CORRECTED_NANOS: u64 = 8_500_000;
+
+fn varints(numbers: &[u64]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    numbers.iter().for_each(|&number| write_varint(&mut bytes, number));
+    bytes
+}
+
+/// Appends a section `corrections` as `engine/FORMAT.md` specifies it. No released sample has one.
+///
+/// The rollup has two spans with this minute, key and class, and both were discarded. The first row subtracts
+/// one of them. The second row is for a block that the rollup does not count.
+fn append_corrections(out: &mut SegmentWriter) -> Section {
+    const MINUTE: u64 = 29_245_497;
+    const KEY: &[u8] = b"\x01\x0funknown_service\x01\x04exec\x01\x00\x00";
+    let with_length = |bytes: &[u8]| [&varints(&[bytes.len() as u64])[..], bytes].concat();
+    let keys = with_length(KEY);
+    let minutes = varints(&[MINUTE, 0]);
+    // The zigzag differences of the serials 1 and 9.
+    let serials = varints(&[2, 16]);
+    let sums = varints(&[CORRECTED_NANOS; 2]);
+    let columns: [&[u8]; 10] =
+        [&keys, &minutes, &serials, &[0, 0], &[24, 24], &[1, 1], &sums, &[0, 0], &[], &[]];
+    let plain = columns.map(with_length).concat();
+    let chunk = out.append(&zstd::bulk::compress(&plain, 1).unwrap());
+    let hour = (MINUTE - 1) / 60;
+    out.append(&varints(&[
+        hour,
+        2,
+        plain.len() as u64,
+        chunk.offset,
+        chunk.bytes,
+        chunk.crc.into(),
+    ]))
+}
+
+/// Adds a segment without blocks that corrects the rollup of the first segment.
+async fn add_corrections(world: &Compactors, void_corrections: Ranges) {
+    let mut manifest = manifest(world).await;
+    let origin = manifest.segments[0].clone();
+    let id = BlockId::random();
+    let mut out = SegmentWriter::new(world.store.clone(), &tenant(), id);
+    let segment = IndexSegment {
+        id,
+        first_arrival_unix_nano: origin.first_arrival_unix_nano,
+        last_arrival_unix_nano: origin.last_arrival_unix_nano,
+        times: origin.times.clone(),
+        hides: origin.serials.clone(),
+        blocks: out.append(&Blocks::default().encode().unwrap()),
+        corrections: Some(append_corrections(&mut out)),
+        void_corrections,
+        ..IndexSegment::default()
+    };
+    out.finish(b"{}").await.unwrap();
+    manifest.segments.insert(0, Arc::new(segment));
+    let bytes = manifest.to_bytes().unwrap();
+    world.store.put(&manifest_path(&tenant()), bytes.into()).await.unwrap();
+}
+
+#[test]
+fn corrections_are_subtracted_once_unless_they_are_void() {
+    const SUM: &str = "{ name = `exec` } | sum_over_time(duration)";
+    wait(async {
+        for (void, subtracted) in [(Ranges::default(), 1.0), (Ranges::of([1]), 0.0)] {
+            let (world, recorded) = released(CORRECTED_RELEASE).await;
+            let seconds = total(&world, SUM).await - subtracted * CORRECTED_NANOS as f64 / 1e9;
+            add_corrections(&world, void).await;
+            let process = world.start();
+            for cycles in 0..5 {
+                assert_eq!(total(&world, COUNT).await, recorded - subtracted, "{cycles} cycles");
+                assert!((total(&world, SUM).await - seconds).abs() < 1e-6, "{cycles} cycles");
+                assert_eq!(process.cycle().await.failed, 0);
             }
-            assert_eq!(world.start().cycle().await.failed, 0);
-            assert!(!manifest(&world).await.has_old_counts(), "{writes} writes");
-            assert_eq!(ask(&world, COUNT).await.values().sum::<f64>(), recorded, "{writes} writes");
+            let segments = manifest(&world).await.segments;
+            assert!(!segments.iter().any(|segment| segment.has_old_sections()));
         }
+    });
+}
+
+#[test]
+fn a_kill_at_any_write_of_a_conversion_loses_no_correction() {
+    wait(async {
+        let (original, recorded) = released(CORRECTED_RELEASE).await;
+        add_corrections(&original, Ranges::default()).await;
+        convert_with_kills(&original, recorded - 1.0).await;
     });
 }
