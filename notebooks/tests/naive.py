@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
+from dataclasses import replace
 
 from recorded import Span
+
+MILLI = 1_000_000
 
 
 def critical_path(spans: list[Span]) -> dict[str, int]:
@@ -14,8 +17,24 @@ def critical_path(spans: list[Span]) -> dict[str, int]:
     ids = {span.id for span in spans}
     for root in spans:
         if root.parent not in ids:
-            _walk(root, root.start, root.end, nanos)
+            _walk(_corrected(root, 0), root.start, root.end, nanos)
     return nanos
+
+
+def _corrected(span: Span, skew: int) -> Span:
+    """Returns a span whose clock is `skew` nanoseconds ahead, and its descendants, by the clock of the root."""
+    children = [_corrected(child, _skew(child, span, skew)) for child in span.children]
+    return replace(span, start=span.start - skew, end=span.end - skew, children=children)
+
+
+def _skew(span: Span, parent: Span, inherited: int) -> int:
+    """Returns the nanoseconds by which the clock of `span` is ahead of its root's. `inherited` is that of its parent."""
+    is_call = (parent.kind, span.kind) == ("client", "server") and parent.status != "error"
+    slack = parent.duration - span.duration
+    delay = span.start - parent.start
+    if not is_call or span.duration <= 0 or slack < 0 or -MILLI <= delay <= slack + MILLI:
+        return inherited
+    return 0 if -MILLI <= delay + inherited <= slack + MILLI else delay + inherited - slack // 2
 
 
 def _walk(span: Span, begin: int, end: int, nanos: dict[str, int]) -> None:

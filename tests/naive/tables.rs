@@ -35,9 +35,12 @@ use crate::support::{
 const WORLDS: u64 = 60;
 
 const SERVER: i32 = 2;
+const CLIENT: i32 = 3;
 const PRODUCER: i32 = 4;
 const CONSUMER: i32 = 5;
 const ERROR: i32 = 2;
+
+const MILLI: u64 = 1_000_000;
 
 /// Rows as text, sorted.
 pub type Rows = Vec<Vec<String>>;
@@ -102,18 +105,44 @@ fn trace_id(trace: &Trace<'_>) -> String {
     format!("{:032x}", trace.id)
 }
 
+/// Returns the nanoseconds by which the clock of span `at` is ahead of its root's.
+fn skew(trace: &Trace<'_>, at: usize) -> i64 {
+    let Some(parent) = trace.nodes[at].parent else { return 0 };
+    let inherited = skew(trace, parent);
+    let client = trace.nodes[parent].span;
+    let server = trace.nodes[at].span;
+    let is_call = client.kind == CLIENT && server.kind == SERVER && !is_error(client);
+    let slack = duration(client) as i64 - duration(server) as i64;
+    let delay = server.start as i64 - client.start as i64;
+    let fits = |delay: i64| (-(MILLI as i64)..=slack + MILLI as i64).contains(&delay);
+    if !is_call || duration(server) == 0 || slack < 0 || fits(delay) {
+        inherited
+    } else if fits(delay + inherited) {
+        0
+    } else {
+        delay + inherited - slack / 2
+    }
+}
+
+/// Returns the start and the end of span `at` by the clock of its root.
+fn corrected(trace: &Trace<'_>, at: usize) -> (u64, u64) {
+    let span = trace.nodes[at].span;
+    let start = span.start.saturating_add_signed(-skew(trace, at));
+    (start, start + duration(span))
+}
+
 /// Returns the parts of the children of span `at` that lie within `from..until`: start, end,
 /// position.
 fn parts(trace: &Trace<'_>, at: usize, from: u64, until: u64) -> Vec<(u64, u64, usize)> {
-    let children = trace.nodes[at].children.iter().map(|&child| (child, trace.nodes[child].span));
-    let parts = children.map(|(child, span)| (span.start.max(from), end(span).min(until), child));
+    let children = trace.nodes[at].children.iter().map(|&child| (child, corrected(trace, child)));
+    let parts = children.map(|(child, (start, end))| (start.max(from), end.min(until), child));
     parts.filter(|(start, end, _)| start < end).collect()
 }
 
 /// Returns the time in `from..until` in which no child runs. Checks each piece between two
 /// neighbouring starts or ends.
 fn self_nanos(trace: &Trace<'_>, at: usize) -> u64 {
-    let (from, until) = (trace.nodes[at].span.start, end(trace.nodes[at].span));
+    let (from, until) = corrected(trace, at);
     let parts = parts(trace, at, from, until);
     let edges: BTreeSet<u64> =
         parts.iter().flat_map(|(start, end, _)| [*start, *end]).chain([from, until]).collect();
@@ -159,7 +188,7 @@ fn way<'a>(trace: &Trace<'a>, at: usize) -> Vec<&'a Span> {
     way
 }
 
-const TREE: &str = "SELECT trace_id, ordinal, span_id, depth, path, service, self_time_nanos, critical_path_nanos FROM span_tree()";
+const TREE: &str = "SELECT trace_id, ordinal, span_id, depth, path, service, self_time_nanos, critical_path_nanos, clock_skew_nanos FROM span_tree()";
 
 fn tree(traces: &[Trace<'_>]) -> Rows {
     let of_trace = |trace: &Trace<'_>| -> Rows {
@@ -177,6 +206,7 @@ fn tree(traces: &[Trace<'_>]) -> Rows {
                 service(span).unwrap_or_default(),
                 self_nanos(trace, at).to_string(),
                 critical[at].to_string(),
+                skew(trace, at).to_string(),
             ]
         };
         (0..trace.nodes.len()).map(row).collect()
@@ -520,23 +550,84 @@ fn recorded_link(link: &skein_proto::otlp::trace::v1::span::Link) -> Option<Link
     })
 }
 
-/// An example with the numbers of `engine/sql/README.md`.
-#[test]
-fn a_critical_path_goes_through_the_children_that_end_last() {
-    let span = |id: u64, parent: Option<u64>, start: u64, end: u64| Span {
+/// Returns a server span of trace 1 that is named after its id.
+fn example_span(id: u64, parent: Option<u64>, start: u64, end: u64) -> Span {
+    Span {
         trace: 1,
         id,
         parent,
         name: format!("{id}"),
         kind: SERVER,
-        start: 1_000 + start,
-        end: 1_000 + end,
+        start,
+        end,
         status: None,
         attributes: Vec::new(),
         events: Vec::new(),
         links: Vec::new(),
         resource: None,
         scope: None,
+    }
+}
+
+#[test]
+fn a_callee_with_a_skewed_clock_is_centred_in_its_client_span() {
+    let server = |id: u64, parent: Option<u64>, start: u64, end: u64| {
+        example_span(id, parent, (1_000 + start) * MILLI, (1_000 + end) * MILLI)
+    };
+    let client = |id: u64, parent: Option<u64>, start: u64, end: u64| Span {
+        kind: CLIENT,
+        ..server(id, parent, start, end)
+    };
+    // Each span with its skew, self time and time on the critical path, in milliseconds.
+    let cases = [
+        (client(1, None, 0, 100), [0, 8, 8]),
+        // The correction moves the next span before this one.
+        (server(2, Some(1), 96, 98), [0, 2, 2]),
+        (server(3, Some(1), 2_005, 2_095), [2_000, 30, 30]),
+        (client(4, Some(3), 2_020, 2_070), [2_000, 4, 4]),
+        // This callee has the clock of the root, and keeps its position.
+        (server(5, Some(4), 21, 67), [0, 46, 46]),
+        (client(6, Some(3), 2_080, 2_090), [2_000, 10, 10]),
+        // A callee that is behind.
+        (client(7, None, 500, 600), [0, 40, 40]),
+        (server(8, Some(7), 200, 260), [-320, 50, 50]),
+        (server(9, Some(8), 210, 220), [-320, 10, 10]),
+        // A timeout, a message, rounded timestamps and work after the response are not clock skew.
+        (Span { status: Some((ERROR, String::new())), ..client(10, None, 0, 100) }, [0, 100, 100]),
+        (server(11, Some(10), 500, 550), [0, 50, 0]),
+        (client(12, None, 0, 100), [0, 51, 51]),
+        (Span { kind: CONSUMER, ..server(13, Some(12), 500, 550) }, [0, 50, 0]),
+        (server(14, Some(12), 51, 101), [0, 50, 49]),
+        (server(15, Some(12), 500, 700), [0, 200, 0]),
+    ];
+    let row = |(span, millis): &(Span, [i64; 3])| -> Vec<String> {
+        let nanos = millis.map(|millis| (millis * MILLI as i64).to_string());
+        [span.name.clone(), span.start.to_string()].into_iter().chain(nanos).collect()
+    };
+    let expected: Rows = cases.iter().map(row).collect();
+    let world = Dataset { spans: cases.into_iter().map(|(span, _)| (span, 1)).collect() };
+    let query = "SELECT name, arrow_cast(start_time, 'Int64'), clock_skew_nanos, self_time_nanos, critical_path_nanos FROM span_tree('1')";
+    for (name, engine) in wait(local_engines(&world)) {
+        assert_rows(
+            &format!("engine {name}"),
+            query,
+            &wait(rows(&*engine, query)),
+            expected.clone(),
+        );
+        assert_rows(
+            &format!("engine {name}"),
+            TREE,
+            &wait(rows(&*engine, TREE)),
+            tree(&traces(world.all())),
+        );
+    }
+}
+
+/// An example with the numbers of `engine/sql/README.md`.
+#[test]
+fn a_critical_path_goes_through_the_children_that_end_last() {
+    let span = |id: u64, parent: Option<u64>, start: u64, end: u64| {
+        example_span(id, parent, 1_000 + start, 1_000 + end)
     };
     let spans = [
         span(1, None, 0, 100),

@@ -4,7 +4,7 @@
 //! The rows of a trace lie in pre-order (each span before the spans below it), children by start,
 //! so one pass over the rows computes each of these columns. `engine/sql/README.md` defines them.
 //! An end before the start counts as the start. Only the time of a child that lies within its
-//! parent counts.
+//! parent counts, after the correction for clock skew.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -13,12 +13,23 @@ use arrow::{
     buffer::NullBuffer,
 };
 use skein_base::error::Result;
-use skein_eval::Frame;
+use skein_changes::clock_skew;
+use skein_eval::{
+    Frame,
+    vector::{kind_of, status_of},
+};
 use skein_spans::{read::Texts, schema::Column};
+use skein_traceql::{Kind, Status};
 
 /// The columns that are needed for a tree with times.
-pub const TIMED_TREE: [Column; 4] =
-    [Column::ParentDistance, Column::Descendants, Column::StartOffset, Column::Duration];
+pub const TIMED_TREE: [Column; 6] = [
+    Column::ParentDistance,
+    Column::Descendants,
+    Column::StartOffset,
+    Column::Duration,
+    Column::Kind,
+    Column::StatusCode,
+];
 
 /// The separator between the names of a path. Tools for flame graphs expect it.
 const PATH_SEPARATOR: char = ';';
@@ -26,11 +37,12 @@ const PATH_SEPARATOR: char = ';';
 /// The memory per row for the results and for the work on them.
 const WORKING_BYTES: usize = 24;
 
-/// A part of a trace's time, in nanoseconds since its start.
+/// A part of a trace's time, in nanoseconds since its start. The correction for clock skew can move
+/// a span before that start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Interval {
-    start: u64,
-    end: u64,
+    start: i64,
+    end: i64,
 }
 
 impl Interval {
@@ -45,7 +57,29 @@ impl Interval {
     }
 
     fn nanos(self) -> i64 {
-        i64::try_from(self.end.saturating_sub(self.start)).unwrap_or(i64::MAX)
+        self.end.saturating_sub(self.start).max(0)
+    }
+
+    /// Returns the nanoseconds that none of `parts` covers. They must be ordered by start.
+    fn nanos_outside(self, parts: impl Iterator<Item = Self>) -> i64 {
+        let mut covered_until = self.start;
+        let mut outside = 0;
+        for part in parts.filter(|part| !part.is_empty()) {
+            outside += Self { start: covered_until, end: part.start }.nanos();
+            covered_until = covered_until.max(part.end);
+        }
+        outside + Self { start: covered_until, end: self.end }.nanos()
+    }
+
+    fn earlier_by(self, nanos: i64) -> Self {
+        Self { start: self.start.saturating_sub(nanos), end: self.end.saturating_sub(nanos) }
+    }
+
+    /// Returns the [`clock_skew`] of this server span against its `client` span.
+    fn skew_against(self, client: Self) -> i64 {
+        let first = self.start.min(client.start);
+        let range = |span: Self| span.start.abs_diff(first)..span.end.abs_diff(first);
+        clock_skew(range(client), range(self))
     }
 }
 
@@ -58,6 +92,8 @@ pub struct TimedTree<'a> {
     durations: &'a [i64],
     /// Tells which spans have a start. The others have no length. None if all have one.
     has_start: Option<NullBuffer>,
+    /// The [clock skew](Self::skew_nanos_of) of each span. Empty if no span has any.
+    skews: Vec<i64>,
 }
 
 impl<'a> TimedTree<'a> {
@@ -68,8 +104,11 @@ impl<'a> TimedTree<'a> {
         descendants: &'a [i32],
         offsets: &'a [i64],
         durations: &'a [i64],
+        kinds: &[i32],
+        status_codes: &[i32],
     ) -> Self {
-        Self { distance, descendants, offsets, durations, has_start: None }
+        Self { distance, descendants, offsets, durations, has_start: None, skews: Vec::new() }
+            .with_skews(kinds, status_codes)
     }
 
     /// Creates the trees of `frame`, which must have loaded [`TIMED_TREE`] and the columns for
@@ -78,24 +117,75 @@ impl<'a> TimedTree<'a> {
     /// `Internal` if columns are missing, `Exhausted`.
     pub fn of(frame: &'a Frame, rows: usize) -> Result<Self> {
         frame.hold(rows * WORKING_BYTES)?;
-        Ok(Self {
+        let kinds = frame.small_ints(Column::Kind)?.values();
+        let status_codes = frame.small_ints(Column::StatusCode)?.values();
+        let tree = Self {
             distance: frame.small_ints(Column::ParentDistance)?.values(),
             descendants: frame.small_ints(Column::Descendants)?.values(),
             offsets: frame.ints(Column::StartOffset)?.values(),
             durations: frame.ints(Column::Duration)?.values(),
             has_start: frame.has_start()?,
-        })
+            skews: Vec::new(),
+        };
+        let tree = tree.with_skews(kinds, status_codes);
+        frame.hold(size_of_val(tree.skews.as_slice()))?;
+        Ok(tree)
     }
 
-    fn interval(&self, row: usize) -> Interval {
+    /// Finds the clock skew of all spans. Nothing is allocated unless a call is skewed.
+    fn with_skews(mut self, kinds: &[i32], status_codes: &[i32]) -> Self {
+        for (row, &distance) in self.distance.iter().enumerate() {
+            if distance <= 0 {
+                continue;
+            }
+            let parent = row - distance as usize;
+            // After a client has timed out, its server can really run later.
+            let is_successful_call = kind_of(kinds[row]) == Kind::Server
+                && kind_of(kinds[parent]) == Kind::Client
+                && status_of(status_codes[parent]) != Status::Error;
+            let skew = if is_successful_call {
+                self.skew_of_call(parent, row)
+            } else {
+                self.skew_nanos_of(parent)
+            };
+            if skew != 0 {
+                self.skews.resize(self.distance.len(), 0);
+                self.skews[row] = skew;
+            }
+        }
+        self
+    }
+
+    /// Returns the clock skew of `server`. That of `client` must be known.
+    fn skew_of_call(&self, client: usize, server: usize) -> i64 {
+        let served = self.recorded(server);
+        // A callee that fits its caller as recorded shares the caller's clock.
+        if served.is_empty() || served.skew_against(self.recorded(client)) == 0 {
+            return self.skew_nanos_of(client);
+        }
+        served.skew_against(self.interval(client))
+    }
+
+    /// Returns the nanoseconds by which the clock of span `row` is ahead of its root's.
+    pub fn skew_nanos_of(&self, row: usize) -> i64 {
+        self.skews.get(row).copied().unwrap_or(0)
+    }
+
+    /// Returns the time of a span by its own clock.
+    fn recorded(&self, row: usize) -> Interval {
         if self.has_start.as_ref().is_some_and(|known| known.is_null(row)) {
             return Interval::EMPTY;
         }
-        let start = self.offsets[row] as u64;
-        Interval { start, end: start.saturating_add(self.durations[row].max(0) as u64) }
+        let start = self.offsets[row];
+        Interval { start, end: start.saturating_add(self.durations[row].max(0)) }
     }
 
-    /// Returns the direct children of `row`, ordered by start.
+    /// Returns the time of a span by the clock of its root.
+    fn interval(&self, row: usize) -> Interval {
+        self.recorded(row).earlier_by(self.skew_nanos_of(row))
+    }
+
+    /// Returns the direct children of `row`, ordered by recorded start.
     fn children(&self, row: usize) -> impl Iterator<Item = usize> + '_ {
         let below = row + 1..(row + 1 + self.descendants[row] as usize).min(self.distance.len());
         let first = Some(below.start).filter(|first| below.contains(first));
@@ -121,16 +211,15 @@ impl<'a> TimedTree<'a> {
         if self.descendants[row] == 0 {
             return own.nanos();
         }
-        let (mut covered_until, mut alone) = (own.start, 0);
-        for part in self
-            .children(row)
-            .map(|child| self.interval(child).within(own))
-            .filter(|part| !part.is_empty())
-        {
-            alone += Interval { start: covered_until, end: part.start }.nanos();
-            covered_until = covered_until.max(part.end);
+        let parts = self.children(row).map(|child| self.interval(child).within(own));
+        let has_own_clock = |child: usize| self.skews[child] != self.skews[row];
+        if self.skews.is_empty() || !self.children(row).any(has_own_clock) {
+            return own.nanos_outside(parts);
         }
-        alone + Interval { start: covered_until, end: own.end }.nanos()
+        // The correction can change the order of the children.
+        let mut parts: Vec<Interval> = parts.collect();
+        parts.sort_unstable_by_key(|part| part.start);
+        own.nanos_outside(parts.into_iter())
     }
 
     /// Returns for each of the first `rows` spans the nanoseconds that it is on the critical path

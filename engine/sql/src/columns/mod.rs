@@ -164,6 +164,8 @@ pub enum Content {
     SelfTime,
     /// The nanoseconds that the span is on the critical path of its root.
     CriticalPath,
+    /// The nanoseconds by which the clock of the span is ahead of its root's.
+    ClockSkew,
     /// The number of ancestors of the span.
     Depth,
     /// The position of the span in its trace, from 0. Parents come before children, and children
@@ -379,7 +381,7 @@ impl SqlColumn {
                 &[Column::TraceStart, Column::StartOffset]
             }
             Content::LinkTraceId | Content::LinkSpanId => &[Column::LinkIds],
-            Content::SelfTime | Content::CriticalPath => {
+            Content::SelfTime | Content::CriticalPath | Content::ClockSkew => {
                 needs.add_has_start(source);
                 &TIMED_TREE
             }

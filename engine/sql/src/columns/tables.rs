@@ -164,6 +164,7 @@ pub fn tree_columns() -> Vec<SqlColumn> {
     columns.extend(of_spans(&["name", "kind", "status", "start_time", "duration_nanos"]));
     columns.extend(of_spans(&["self_time_nanos"]));
     columns.extend([SqlColumn::critical_path(), SqlColumn::weight()]);
+    columns.push(column("clock_skew_nanos", SqlType::Int, Content::ClockSkew, false));
     columns
 }
 

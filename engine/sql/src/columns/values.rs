@@ -77,6 +77,11 @@ impl SqlColumn {
                 let rows = selection.end(frame.len());
                 ints(TimedTree::of(frame, rows)?.critical_path_nanos(rows))
             }
+            Content::ClockSkew => {
+                let rows = selection.end(frame.len());
+                let tree = TimedTree::of(frame, rows)?;
+                ints((0..rows).map(|row| tree.skew_nanos_of(row)).collect())
+            }
             Content::Depth => {
                 let distance = frame.small_ints(Column::ParentDistance)?.values();
                 ints(tree::depths(&distance[..selection.end(frame.len())]))

@@ -92,8 +92,8 @@ const FUNCTIONS: [Described; 16] = [
         name: "span_tree",
         kind: "table",
         arguments: "[query or trace id [, start, end]]",
-        description: "Spans with their position in the trace (ordinal, depth, path), self time and time on \
-             the critical path.",
+        description: "Spans with their position in the trace (ordinal, depth, path), self time, time on \
+             the critical path, and clock skew.",
         example: "SELECT concat(repeat('  ', depth), name) AS span, duration_nanos FROM span_tree('0123456789abcdef0123456789abcdef') ORDER BY ordinal",
     },
     Described {

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use skein_changes::clock_skew;
-use skein_proto::otlp::trace::v1::{ResourceSpans, span::SpanKind};
+use skein_proto::otlp::trace::v1::ResourceSpans;
 
 use super::tree::Node;
 
@@ -18,26 +17,10 @@ pub(super) struct Skew<'a> {
 
 impl<'a> Skew<'a> {
     pub(super) fn find(nodes: &[Node<'a>]) -> Self {
-        let (mut skew, mut ahead) = (Self::default(), vec![0_i64; nodes.len()]);
-        for (at, node) in nodes.iter().enumerate() {
-            let Some(parent) = node.parent else { continue };
-            let client = &nodes[parent];
-            ahead[at] = ahead[parent];
-            if (client.span.kind(), node.span.kind()) == (SpanKind::Client, SpanKind::Server)
-                && !client.is_error()
-                && node.length() > 0
-            {
-                let (outer, inner) = (client.interval(), node.interval());
-                let corrected = shifted(outer.0, ahead[parent])..shifted(outer.1, ahead[parent]);
-                // A callee that fits its caller as recorded shares the caller's clock.
-                if clock_skew(outer.0..outer.1, inner.0..inner.1) != 0 {
-                    ahead[at] = clock_skew(corrected, inner.0..inner.1);
-                }
-            }
-            if ahead[at] != 0 {
-                skew.spans.insert(&node.span.span_id[..], ahead[at]);
-                skew.services.entry(node.service).or_insert(ahead[at]);
-            }
+        let mut skew = Self::default();
+        for node in nodes.iter().filter(|node| node.skew_nanos != 0) {
+            skew.spans.insert(&node.span.span_id[..], node.skew_nanos);
+            skew.services.entry(node.service).or_insert(node.skew_nanos);
         }
         skew
     }

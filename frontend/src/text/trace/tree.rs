@@ -29,6 +29,8 @@ pub(super) struct Node<'a> {
     pub self_nanos: u64,
     /// Its own time on the critical path of its root, in nanoseconds.
     pub critical_nanos: u64,
+    /// The nanoseconds by which its clock is ahead of its root's.
+    pub skew_nanos: i64,
     /// Its start, or the start of its trace if it has none.
     start_unix_nano: u64,
 }
@@ -111,7 +113,19 @@ pub(super) fn nodes(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
         .collect();
     let durations: Vec<i64> =
         ordered.iter().map(|(span, ..)| duration_of(span).unwrap_or(0) as i64).collect();
-    let tree = TimedTree::new(&order.parent_distance, &order.descendants, &offsets, &durations);
+    let kinds: Vec<i32> = ordered.iter().map(|(span, ..)| span.kind).collect();
+    let status_codes: Vec<i32> = ordered
+        .iter()
+        .map(|(span, ..)| span.status.as_ref().map_or(0, |status| status.code))
+        .collect();
+    let tree = TimedTree::new(
+        &order.parent_distance,
+        &order.descendants,
+        &offsets,
+        &durations,
+        &kinds,
+        &status_codes,
+    );
     let times = tree.self_nanos(tree.rows()).into_iter().zip(tree.critical_path_nanos(tree.rows()));
     ordered
         .into_iter()
@@ -127,6 +141,7 @@ pub(super) fn nodes(resource_spans: &[ResourceSpans]) -> Vec<Node<'_>> {
                 descendants: order.descendants[at] as usize,
                 self_nanos: self_nanos.max(0) as u64,
                 critical_nanos: critical_nanos.max(0) as u64,
+                skew_nanos: tree.skew_nanos_of(at),
                 start_unix_nano: span.start_time_unix_nano.max(first_start),
             }
         })
