@@ -47,7 +47,7 @@ export async function eventsOf(id: string, spans: Spans, signal: AbortSignal): P
 export function collected(rows: [number, Row][], spans: Spans): Events {
   const events: Events = { times: new Map(), warnings: [] };
   for (const [span, { time, mark, severity, exception, body }] of rows) {
-    append(events.times, span, (Number(time) - spans.unixMs(0)) * 1e6 - (spans.recorded?.offset[span] ?? 0));
+    append(events.times, span, (Number(time) - spans.unixMs(0)) * 1e6 - spans.skew[span]);
     const level = levelOf(Number(severity), Boolean(exception));
     const isLogged = mark !== null && mark !== undefined;
     if ((level >= WARN || exception) && (isLogged || spans.status[span] !== ERROR)) {

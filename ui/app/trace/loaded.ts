@@ -8,7 +8,7 @@ import { type Failure, failuresOf, originOf } from "./failures.ts";
 import { type Headline, headlineOf } from "./headline.ts";
 import { type Links, linksOf, NO_LINKS } from "./links.ts";
 import { Rows } from "./rows.ts";
-import { correctSkew } from "./skew.ts";
+import { skewedCalls } from "./skew.ts";
 import type { Spans } from "./spans.ts";
 import { targetsOf } from "./targets.ts";
 import { type Tree, treeOf } from "./tree.ts";
@@ -37,8 +37,8 @@ export interface Loaded {
 }
 
 export function analysed(id: string, spans: Spans, broken: string): Loaded {
-  const skews = correctSkew(spans);
   const tree = treeOf(spans);
+  const skews = skewedCalls(spans, tree);
   // The services with the most self time get a colour.
   const busy = new Float64Array(spans.services.all.length);
   for (let span = 0; span < spans.length; span++) busy[spans.service[span]] += spans.self[span];

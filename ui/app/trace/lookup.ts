@@ -6,8 +6,8 @@ import type { Spans } from "./spans.ts";
 
 /** The condition for the rows of a trace. Its times spare the server the search in other index segments. */
 export function ofTrace(id: string, spans: Spans): string {
-  const stored = spans.recorded ?? spans;
-  const [from, to] = [spans.unixMs(stored.from) - 1, spans.unixMs(stored.to) + 1];
+  const from = spans.unixMs(spans.recorded.from) - 1;
+  const to = spans.unixMs(spans.recorded.to) + 1;
   return `trace_id = ${text(id)} AND start_time >= ${time(from)} AND start_time <= ${time(to)}`;
 }
 

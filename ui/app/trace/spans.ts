@@ -45,8 +45,10 @@ export class Spans {
   name = new Uint32Array(FIRST_CAPACITY);
   status = new Uint8Array(FIRST_CAPACITY);
   kind = new Uint8Array(FIRST_CAPACITY);
-  /** Nanoseconds since `startNanos`. */
+  /** Nanoseconds since `startNanos`, corrected for clock skew. */
   start = new Float64Array(FIRST_CAPACITY);
+  /** The clock skew that was subtracted from the recorded start. */
+  skew = new Float64Array(FIRST_CAPACITY);
   duration = new Float64Array(FIRST_CAPACITY);
   /** Time in which no child runs. */
   self = new Float64Array(FIRST_CAPACITY);
@@ -61,8 +63,8 @@ export class Spans {
   /** The first start and the last end, since `startNanos`. */
   from = 0;
   to = 0;
-  /** Set if clock skew was corrected: what was subtracted from each start, and the original `from` and `to`. */
-  recorded?: { offset: Float64Array; from: number; to: number };
+  /** The same by the recorded timestamps. */
+  readonly recorded = { from: 0, to: 0 };
 
   /** Appends rows of `spansStatement`. */
   add(table: Table) {
@@ -73,6 +75,7 @@ export class Spans {
     fill(column("duration_nanos"), first, this.duration);
     fill(column("self_time_nanos"), first, this.self);
     fill(column("critical_path_nanos"), first, this.path);
+    fill(column("clock_skew_nanos"), first, this.skew);
     fillTexts(column("service"), first, this.service, this.services);
     fillTexts(column("name"), first, this.name, this.names);
     fillChoice(column("status"), first, this.status, STATUSES);
@@ -83,6 +86,9 @@ export class Spans {
     const isOrphan = column("is_orphan");
     for (let span = first; span < this.length; span++) {
       if (this.depth[span] === 0 && isOrphan.at(span - first)) this.orphans.push(span);
+      this.recorded.from = Math.min(this.recorded.from, this.start[span]);
+      this.recorded.to = Math.max(this.recorded.to, this.end(span));
+      this.start[span] -= this.skew[span];
       this.from = Math.min(this.from, this.start[span]);
       this.to = Math.max(this.to, this.start[span] + this.duration[span]);
     }
@@ -138,7 +144,7 @@ export class Spans {
 
   /** The start of a span according to its own host's clock. */
   recordedStart(span: number): number {
-    return this.start[span] + (this.recorded?.offset[span] ?? 0);
+    return this.start[span] + this.skew[span];
   }
 
   /** A time of this trace in Unix milliseconds. */
@@ -165,6 +171,7 @@ export class Spans {
     this.status = grown(this.status, new Uint8Array(capacity));
     this.kind = grown(this.kind, new Uint8Array(capacity));
     this.start = grown(this.start, new Float64Array(capacity));
+    this.skew = grown(this.skew, new Float64Array(capacity));
     this.duration = grown(this.duration, new Float64Array(capacity));
     this.self = grown(this.self, new Float64Array(capacity));
     this.path = grown(this.path, new Float64Array(capacity));

@@ -8,5 +8,5 @@ import { text } from "../ask/sql.ts";
  */
 export function spansStatement(trace: string): string {
   return `SELECT depth, service, name, kind, status, start_time, duration_nanos, self_time_nanos, critical_path_nanos,
-  span_id, depth = 0 AND parent_span_id IS NOT NULL AS is_orphan FROM span_tree(${text(trace)})`;
+  clock_skew_nanos, span_id, depth = 0 AND parent_span_id IS NOT NULL AS is_orphan FROM span_tree(${text(trace)})`;
 }
