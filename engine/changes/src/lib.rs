@@ -97,7 +97,7 @@ pub use scan::PAUSE_SECONDS_MAX;
 pub use selection::{comparable, differences};
 pub use skein_traceql::Kind;
 pub use skew::clock_skew;
-pub use source::{CountSeries, Selection, Source, Steps, trace_rank};
+pub use source::{CountSeries, Selection, SelectionSize, Source, Steps, trace_rank};
 pub use spans::{AttributeId, Key, Span, SpanId, Spans, TEXT_BYTES_MAX, TraceId, Value};
 pub use text::operation_condition;
 

@@ -10,7 +10,7 @@ use crate::{
     answers::Operation,
     counts::{Candidate, Counts},
     forest::Trace,
-    source::{Selection, Source, mix, trace_rank},
+    source::{Selection, SelectionSize, Source, mix, trace_rank},
     spans::{Key, Spans, TraceId},
     text::operation_condition,
 };
@@ -29,8 +29,11 @@ const CANDIDATE_SLICES: usize = 80;
 /// Above it, a read has a fifth of the slices.
 const SPANS_MANY: u64 = 4_000_000;
 
-/// The most reads for candidates. Each aims at a sixteenth of the spans that may be read.
+/// The most reads for candidates.
 const CANDIDATE_READS_MAX: usize = 6;
+
+/// The read for a candidate aims at this fraction of the spans that may be read.
+const CANDIDATE_PART: usize = 16;
 
 /// A candidate needs no read of its own if this many of its hits have been read.
 const HITS_ENOUGH: usize = 30;
@@ -65,15 +68,31 @@ struct Counted {
     candidates: Option<Vec<Candidate>>,
 }
 
-impl Counted {
-    async fn read(source: &dyn Source, window: Window, spans_max: usize) -> Result<Self> {
-        let (counts, times) = zoom(source, window, spans_max).await?;
-        Ok(Self::new(counts, times, spans_max))
+/// Traces that were read for candidates before it was certain that they are needed.
+struct Prefetched {
+    spans: Spans,
+    reads: Vec<CandidateRead>,
+}
+
+struct CandidateRead {
+    candidate: usize,
+    selection: Selection,
+    ids: Vec<TraceId>,
+}
+
+impl Prefetched {
+    /// `ids` has the traces of the first of the `aimed` selections, or of all.
+    fn new(spans: Spans, aimed: Vec<(usize, Selection)>, ids: Vec<Vec<TraceId>>) -> Self {
+        let reads = aimed.into_iter().zip(ids).map(|((candidate, selection), ids)| CandidateRead {
+            candidate,
+            selection,
+            ids,
+        });
+        Self { spans, reads: reads.collect() }
     }
 
-    fn new(counts: Counts, times: Range<f64>, spans_max: usize) -> Self {
-        let candidates = (counts.spans() > spans_max as f64).then(|| counts.candidates());
-        Self { counts, times, candidates }
+    fn ids_of(&self, selection: &Selection) -> Option<&[TraceId]> {
+        self.reads.iter().find(|it| it.selection == *selection).map(|it| it.ids.as_slice())
     }
 }
 
@@ -98,7 +117,9 @@ impl Sample {
         spans_max: usize,
     ) -> Result<Self> {
         source.release_traces()?;
-        let counted = Counted::read(source, window, spans_max).await?;
+        let (counts, times) = zoom(source, window, spans_max).await?;
+        let candidates = (counts.spans() > spans_max as f64).then(|| counts.candidates());
+        let counted = Counted { counts, times, candidates };
         // A wider window is read only for a fault.
         let needs_evidence = window.start_seconds < since;
         Self::of_counts(source, counted, window, since, spans_max, needs_evidence).await
@@ -115,7 +136,12 @@ impl Sample {
     ) -> Result<Self> {
         self.spans = Spans::default();
         source.release_traces()?;
-        let counted = Counted::new(self.counts.clone(), self.times.clone(), spans_max);
+        let is_large = self.counts.spans() > spans_max as f64;
+        let counted = Counted {
+            counts: self.counts.clone(),
+            times: self.times.clone(),
+            candidates: is_large.then(|| std::mem::take(&mut self.candidates)),
+        };
         Self::of_counts(source, counted, window, since, spans_max, true).await
     }
 
@@ -154,15 +180,20 @@ impl Sample {
         };
         let is_quiet = !needs_evidence
             && candidates.as_ref().is_some_and(|it| it.is_empty() || !source.expects_changes());
-        sample.spans = read_traces(source, &selection, spans_max, is_quiet).await?;
+        let is_whole = candidates.is_none();
+        sample.candidates = candidates.unwrap_or_default();
+        let prefetched =
+            sample.read_overview(source, selection, since, spans_max, is_quiet).await?;
         if sample.spans.is_downsampled() {
             sample.share = sample.share.min(sample.spans.len().max(1) as f64 / (total + 1.0));
         }
 
         let mut known: HashSet<TraceId> = sample.spans.rows.iter().map(|it| it.trace_id).collect();
         if sample.share < 1.0 {
-            sample.candidates = candidates.unwrap_or_else(|| sample.counts.candidates());
-            sample.follow_candidates(source, &mut known, since, spans_max / 16).await?;
+            if is_whole {
+                sample.candidates = sample.counts.candidates();
+            }
+            sample.follow_candidates(source, prefetched, &mut known, since, spans_max).await?;
         } else {
             let starts = sample.spans.rows.iter().map(|row| row.start_unix_nano);
             sample.spans_in_window =
@@ -194,49 +225,100 @@ impl Sample {
         }
     }
 
+    /// Reads the overview. The traces of the candidates lie in the same row groups, so those that will
+    /// probably be needed are read with it, and returned.
+    async fn read_overview(
+        &mut self,
+        source: &dyn Source,
+        overview: Selection,
+        since: u32,
+        spans_max: usize,
+        is_for_detection: bool,
+    ) -> Result<Prefetched> {
+        let likely = self.likely_reads(since);
+        let mut aimed = Vec::new();
+        if !likely.is_empty()
+            && let Some(size) = source.measure(&overview, spans_max).await?
+        {
+            aimed = self.aim_at_each(likely, size.traces_for(spans_max / CANDIDATE_PART));
+        }
+        let mut selections = vec![(overview, spans_max)];
+        selections.extend(with_limits(&aimed, spans_max));
+        let (spans, mut ids) = read_traces(source, &selections, is_for_detection).await?;
+        self.spans = spans;
+
+        let of_candidates = ids.split_off(ids.len().min(1));
+        let mut further: HashSet<TraceId> = of_candidates.iter().flatten().copied().collect();
+        let mut spans = Spans::default();
+        if !further.is_empty() {
+            for id in ids.iter().flatten() {
+                further.remove(id);
+            }
+            spans.append(&self.spans, |id| further.contains(id));
+            self.spans.rows.retain(|row| !further.contains(&row.trace_id));
+        }
+        Ok(Prefetched::new(spans, aimed, of_candidates))
+    }
+
+    /// Returns the first candidates of which the overview is expected to have too few hits.
+    fn likely_reads(&self, since: u32) -> Vec<usize> {
+        if self.spans_in_window > SPANS_MANY {
+            return Vec::new();
+        }
+        let is_likely = |&at: &usize| {
+            let candidate = &self.candidates[at];
+            !is_over(candidate, since)
+                && candidate.episode.inside.hits * self.share < HITS_ENOUGH as f64
+        };
+        (0..self.candidates.len()).filter(is_likely).take(CANDIDATE_READS_MAX).collect()
+    }
+
+    /// Adds the traces of the first candidates of which the sample has too few hits.
     async fn follow_candidates(
         &mut self,
         source: &dyn Source,
+        mut prefetched: Prefetched,
         known: &mut HashSet<TraceId>,
         since: u32,
-        spans_each: usize,
+        spans_max: usize,
     ) -> Result<()> {
-        let spans_per_trace = self.spans.len().max(1) as f64 / known.len().max(1) as f64;
-        let traces = spans_each as f64 / spans_per_trace;
+        let size = SelectionSize { traces: known.len(), spans: self.spans.len() };
+        let traces = size.traces_for(spans_max / CANDIDATE_PART);
         let mut reads_left = CANDIDATE_READS_MAX;
         let mut at_once = CANDIDATE_READS_MAX;
-        let mut next = 0;
-        loop {
-            let open = (next..self.candidates.len()).filter(|&at| self.needs_read(at, since));
-            let open: Vec<usize> = open.take(at_once.min(reads_left)).collect();
-            if open.is_empty() {
-                return Ok(());
+        for at in 0..self.candidates.len() {
+            if reads_left == 0 {
+                break;
             }
-            let selections: Vec<Selection> =
-                open.iter().map(|&at| self.aim_at(&self.candidates[at], traces)).collect();
-            let keys = self.spans.lacks_attributes.then(detection_keys);
-            let (spans, selected) =
-                source.traces_of_several(&selections, 2 * spans_each, keys).await?;
-            let spans = spans.with_folded_names();
-            for (at, ids) in open.into_iter().zip(selected) {
-                next = at + 1;
-                if !self.needs_read(at, since) {
-                    // The traces of an earlier candidate were enough, as in a cascade. That may
-                    // happen again, so the others are read one by one.
+            if !self.needs_read(at, since) {
+                // The traces of an earlier candidate were enough, as in a cascade. That may
+                // happen again, so the others are read one by one.
+                if prefetched.reads.iter().any(|it| it.candidate == at) {
                     at_once = 1;
-                    continue;
                 }
-                reads_left -= 1;
-                let purpose = self.candidates[at].slow_nanos.map(|_| at);
-                self.add(&spans, ids, known, purpose);
+                continue;
             }
+            let selection = self.aim_at(&self.candidates[at], traces);
+            if prefetched.ids_of(&selection).is_none() {
+                let open = (at..self.candidates.len()).filter(|&it| self.needs_read(it, since));
+                let open: Vec<usize> = open.take(at_once.min(reads_left)).collect();
+                let aimed = self.aim_at_each(open, traces);
+                let selections = with_limits(&aimed, spans_max);
+                let (spans, ids) =
+                    read_traces(source, &selections, self.spans.lacks_attributes).await?;
+                prefetched = Prefetched::new(spans, aimed, ids);
+            }
+            reads_left -= 1;
+            let ids = prefetched.ids_of(&selection).unwrap_or_default();
+            let purpose = self.candidates[at].slow_nanos.map(|_| at);
+            self.add(&prefetched.spans, ids.iter().copied(), known, purpose);
         }
+        Ok(())
     }
 
     fn needs_read(&self, candidate: usize, since: u32) -> bool {
         let candidate = &self.candidates[candidate];
-        let is_over = candidate.episode.period.end.is_some_and(|end| end < f64::from(since));
-        !is_over && !self.has_enough_of(candidate)
+        !is_over(candidate, since) && !self.has_enough_of(candidate)
     }
 
     fn has_enough_of(&self, candidate: &Candidate) -> bool {
@@ -251,6 +333,10 @@ impl Sample {
         });
         let traces: HashSet<_> = hits.map(|row| row.trace_id).collect();
         traces.len() >= HITS_ENOUGH
+    }
+
+    fn aim_at_each(&self, candidates: Vec<usize>, traces: f64) -> Vec<(usize, Selection)> {
+        candidates.into_iter().map(|at| (at, self.aim_at(&self.candidates[at], traces))).collect()
     }
 
     /// The counts have the figures of errors, so failed traces are enough to find their origin. Own
@@ -299,9 +385,8 @@ impl Sample {
             // A message may have been sent before the window.
             let (start, end) = (window.start_unix_nano(), window.end_unix_nano());
             let within = start.saturating_sub(end.saturating_sub(start))..end + 1;
-            let selection = Selection::Ids { ids, within };
-            let spans =
-                read_traces(source, &selection, spans_max, self.spans.lacks_attributes).await?;
+            let selections = [(Selection::Ids { ids, within }, spans_max)];
+            let (spans, _) = read_traces(source, &selections, self.spans.lacks_attributes).await?;
             self.add(&spans, spans.rows.iter().map(|row| row.trace_id), known, None);
         }
         Ok(())
@@ -321,18 +406,23 @@ impl Sample {
     }
 }
 
+fn is_over(candidate: &Candidate, since: u32) -> bool {
+    candidate.episode.period.end.is_some_and(|end| end < f64::from(since))
+}
+
+/// Returns the selections of candidates. Each may have twice the spans at which it aims.
+fn with_limits(aimed: &[(usize, Selection)], spans_max: usize) -> Vec<(Selection, usize)> {
+    aimed.iter().map(|it| (it.1.clone(), 2 * (spans_max / CANDIDATE_PART))).collect()
+}
+
 async fn read_traces(
     source: &dyn Source,
-    selection: &Selection,
-    spans_max: usize,
+    selections: &[(Selection, usize)],
     is_for_detection: bool,
-) -> Result<Spans> {
-    let spans = if is_for_detection {
-        source.traces_with(selection, spans_max, detection_keys()).await?
-    } else {
-        source.traces(selection, spans_max).await?
-    };
-    Ok(spans.with_folded_names())
+) -> Result<(Spans, Vec<Vec<TraceId>>)> {
+    let keys = is_for_detection.then(detection_keys);
+    let (spans, ids) = source.traces_of_several(selections, keys).await?;
+    Ok((spans.with_folded_names(), ids))
 }
 
 /// Returns the attributes that findings depend on. Only their evidence compares the others.

@@ -30,20 +30,31 @@ pub trait Source: Send + Sync {
     }
 
     /// Reads the traces of the first of `selections`, and of as many further ones as share its cost.
-    /// Returns their spans, and for each of these selections the ids of its traces. Each has the
-    /// traces that [`traces`](Self::traces), or with `keys` [`traces_with`](Self::traces_with), returns.
+    /// Each selection comes with its `spans_max`, and has the traces that [`traces`](Self::traces), or
+    /// with `keys` [`traces_with`](Self::traces_with), returns. Returns their spans, which count as
+    /// downsampled if the first selection is, and the ids of the traces of each selection that was read.
     async fn traces_of_several(
         &self,
-        selections: &[Selection],
-        spans_max: usize,
+        selections: &[(Selection, usize)],
         keys: Option<Vec<Key<'static>>>,
     ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
+        let (selection, spans_max) = &selections[0];
         let spans = match keys {
-            Some(keys) => self.traces_with(&selections[0], spans_max, keys).await?,
-            None => self.traces(&selections[0], spans_max).await?,
+            Some(keys) => self.traces_with(selection, *spans_max, keys).await?,
+            None => self.traces(selection, *spans_max).await?,
         };
         let ids = spans.rows.iter().map(|row| row.trace_id).collect();
         Ok((spans, vec![ids]))
+    }
+
+    /// Returns the size of what [`traces`](Self::traces) would return, if it is known without reading
+    /// the spans. The selections that depend on it can then share that read. This affects only the cost.
+    async fn measure(
+        &self,
+        _selection: &Selection,
+        _spans_max: usize,
+    ) -> Result<Option<SelectionSize>> {
+        Ok(None)
     }
 
     /// Returns false if the window probably has no change to explain, even if its counts have candidates.
@@ -128,6 +139,22 @@ pub enum Selection {
         /// Traces outside of this time need not be found.
         within: Range<u64>,
     },
+}
+
+/// The size of the result of a [`Selection`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SelectionSize {
+    /// The number of traces.
+    pub traces: usize,
+    /// The number of their spans.
+    pub spans: usize,
+}
+
+impl SelectionSize {
+    /// Returns how many such traces have `spans` spans.
+    pub(crate) fn traces_for(self, spans: usize) -> f64 {
+        spans as f64 / (self.spans.max(1) as f64 / self.traces.max(1) as f64)
+    }
 }
 
 /// Returns the place of a trace in an order that looks random. Samplers have used the bits of the

@@ -1,11 +1,14 @@
 //! A `Source` over spans in memory, and a reader of recordings.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     ops::Range,
     path::Path,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use async_trait::async_trait;
@@ -15,8 +18,8 @@ use skein_base::{
     time::Window,
 };
 use skein_changes::{
-    Changes, CountSeries, Incident, Key, Kind, Selection, Source, Span, SpanId, Spans, Steps,
-    TraceId, Value, trace_rank,
+    Changes, CountSeries, Incident, Key, Kind, Selection, SelectionSize, Source, Span, SpanId,
+    Spans, Steps, TraceId, Value, trace_rank,
 };
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
@@ -196,6 +199,21 @@ impl Source for Store {
         if self.has_little_memory && self.spans_read.load(Relaxed) > 0 {
             return Err(Error::exhausted("query memory limit exceeded"));
         }
+        let (traces, is_downsampled) = self.choose(selection, spans_max);
+        let mut spans = table(traces.into_iter(), |_| false);
+        if is_downsampled {
+            spans.set_downsampled();
+        }
+        self.spans_read.fetch_add(spans.len(), Relaxed);
+        Ok(spans)
+    }
+}
+
+type Trace = (TraceId, Vec<Stored>);
+
+impl Store {
+    /// Returns the traces of a selection, and whether some were left out.
+    fn choose(&self, selection: &Selection, spans_max: usize) -> (Vec<&Trace>, bool) {
         let within = |slices: &[Range<u64>], time: u64| {
             let slice = slices.get(slices.partition_point(|slice| slice.end <= time));
             slice.is_some_and(|slice| slice.contains(&time))
@@ -222,12 +240,52 @@ impl Source for Store {
         });
         let limit = first_over.map(|(id, _)| trace_rank(id));
         traces.retain(|(id, _)| limit.is_none_or(|limit| trace_rank(id) < limit));
-        let mut spans = table(traces.into_iter(), |_| false);
-        if limit.is_some() {
+        (traces, limit.is_some())
+    }
+}
+
+/// A store that reads several selections in one pass, as the engine does.
+pub(super) struct SharedPasses<'a> {
+    pub(super) store: &'a Store,
+    /// The number of selections of each pass.
+    pub(super) passes: Mutex<Vec<usize>>,
+}
+
+#[async_trait]
+impl Source for SharedPasses<'_> {
+    async fn counts(&self, steps: Steps) -> Result<Vec<CountSeries>> {
+        self.store.counts(steps).await
+    }
+
+    async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans> {
+        self.store.traces(selection, spans_max).await
+    }
+
+    async fn traces_of_several(
+        &self,
+        selections: &[(Selection, usize)],
+        _: Option<Vec<Key<'static>>>,
+    ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
+        self.passes.lock().expect("no pass panics").push(selections.len());
+        let chosen: Vec<_> = selections.iter().map(|it| self.store.choose(&it.0, it.1)).collect();
+        let ids: Vec<Vec<TraceId>> =
+            chosen.iter().map(|it| it.0.iter().map(|trace| trace.0).collect()).collect();
+        let all: BTreeSet<TraceId> = ids.iter().flatten().copied().collect();
+        let mut spans = table(self.store.traces.iter().filter(|it| all.contains(&it.0)), |_| false);
+        if chosen[0].1 {
             spans.set_downsampled();
         }
-        self.spans_read.fetch_add(spans.len(), Relaxed);
-        Ok(spans)
+        Ok((spans, ids))
+    }
+
+    async fn measure(
+        &self,
+        selection: &Selection,
+        spans_max: usize,
+    ) -> Result<Option<SelectionSize>> {
+        let (traces, _) = self.store.choose(selection, spans_max);
+        let spans = traces.iter().map(|trace| trace.1.len()).sum();
+        Ok(Some(SelectionSize { traces: traces.len(), spans }))
     }
 }
 

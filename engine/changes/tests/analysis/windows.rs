@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use skein_base::time::Window;
 use skein_changes::{IncidentKind, Kind, SPANS_MAX};
 
 use super::{
-    store::{Store, Stored, describe},
+    store::{SharedPasses, Store, Stored, describe},
     system::{Fault, Plan, START, generate},
 };
 
@@ -111,6 +112,18 @@ fn an_unexpected_incident_has_the_same_evidence() {
     assert!(expected.sampled && !expected.incidents[0].evidence.is_empty(), "{expected:?}");
     store.is_quiet = true;
     assert_eq!(store.changes(START..START + 1200, 4000), expected);
+}
+
+#[test]
+fn rare_errors_are_read_in_the_pass_of_the_overview() {
+    let spans =
+        (0..12_000).map(|at| span("shop", f64::from(at) / 10.0, (8000..8020).contains(&at)));
+    let store = store(spans);
+    let source = SharedPasses { store: &store, passes: Default::default() };
+    let window = Window { start_seconds: START, end_seconds: START + 1200 };
+    let found = futures::executor::block_on(skein_changes::changes(&source, window, 4000));
+    assert_eq!(found.expect("the store never fails"), store.changes(START..START + 1200, 4000));
+    assert_eq!(source.passes.into_inner().expect("no pass panics"), [2]);
 }
 
 #[test]

@@ -35,7 +35,8 @@ use futures::future::BoxFuture;
 use skein_base::{error::Result, memory::Reservation, stop, time::Window};
 use skein_catalog::ranges::Ranges;
 use skein_changes::{
-    Changes, CountSeries, Differences, Key, SPANS_MAX, Selection, Source, Spans, Steps, TraceId,
+    Changes, CountSeries, Differences, Key, SPANS_MAX, Selection, SelectionSize, Source, Spans,
+    Steps, TraceId,
 };
 use skein_source::{indexed::ALL_SECONDS, set::SourceSet, stats::ScanMetrics};
 use tokio::sync::OnceCell;
@@ -235,9 +236,16 @@ impl Analysis {
 
     async fn sample(&self, wanted: Wanted, spans_max: usize) -> Result<Spans> {
         let sampler = Sampler::new(self, wanted, spans_max).await?;
-        let spans = sampler.read(self.reads_at_once()).await?;
+        Ok(self.read_samples(vec![sampler]).await?.0)
+    }
+
+    async fn read_samples(
+        &self,
+        samplers: Vec<Arc<Sampler>>,
+    ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
+        let (spans, ids) = Sampler::read_together(samplers, self.reads_at_once()).await?;
         self.sample_memory.grow(WORKING_FACTOR * spans.bytes())?;
-        Ok(spans)
+        Ok((spans, ids))
     }
 }
 
@@ -337,37 +345,37 @@ impl Source for Reads<'_> {
     }
 
     async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans> {
-        let wanted = Wanted { large: Some(LargeColumns::default()), ..self.wanted(selection)? };
-        self.current().analysis.sample(wanted, spans_max).await
+        let selections = [(selection.clone(), spans_max)];
+        Ok(self.traces_of_several(&selections, None).await?.0)
     }
 
     async fn traces_of_several(
         &self,
-        selections: &[Selection],
-        spans_max: usize,
+        selections: &[(Selection, usize)],
         keys: Option<Vec<Key<'static>>>,
     ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
         let analysis = &self.current().analysis;
         let mut samplers = Vec::new();
-        for selection in selections {
+        for (selection, spans_max) in selections {
             let large = keys.is_none().then(LargeColumns::default);
             let wanted = Wanted { keys: keys.clone(), large, ..self.wanted(selection)? };
-            samplers.push(Sampler::new(analysis, wanted, spans_max).await?);
+            samplers.push(Sampler::new(analysis, wanted, *spans_max).await?);
         }
-        let (spans, ids) = Sampler::read_together(samplers, analysis.reads_at_once()).await?;
-        analysis.sample_memory.grow(WORKING_FACTOR * spans.bytes())?;
+        let (mut spans, ids) = analysis.read_samples(samplers).await?;
+        if keys.is_some() {
+            spans.set_lacks_attributes();
+        }
         Ok((spans, ids))
     }
 
-    async fn traces_with(
+    async fn measure(
         &self,
         selection: &Selection,
         spans_max: usize,
-        keys: Vec<Key<'static>>,
-    ) -> Result<Spans> {
-        let wanted = Wanted { keys: Some(keys), ..self.wanted(selection)? };
-        let mut spans = self.current().analysis.sample(wanted, spans_max).await?;
-        spans.set_lacks_attributes();
-        Ok(spans)
+    ) -> Result<Option<SelectionSize>> {
+        let analysis = &self.current().analysis;
+        let wanted = self.wanted(selection)?;
+        let sampler = Sampler::new(analysis, wanted, spans_max).await?;
+        Ok(Some(sampler.measure(analysis.reads_at_once()).await?))
     }
 }

@@ -12,7 +12,10 @@
 //! A row group costs about the same for one trace as for all. So the bound is on the rows of row groups.
 //! Below it, the sample depends only on the spans. Above it, the sample also depends on their blocks.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -22,7 +25,7 @@ use skein_base::{
     memory::{Pool, Reservation},
     stop::{self, spawned},
 };
-use skein_changes::{Spans, trace_rank};
+use skein_changes::{SelectionSize, Spans, trace_rank};
 use skein_source::{
     SourceRef, indexed::ChosenBlock, read::place_of, set::SourceSet, stats::ScanMetrics,
 };
@@ -152,20 +155,18 @@ impl Sampler {
         }))
     }
 
-    /// Reads the sample, from `at_once` pieces at a time. Errors: those of the sources, `Exhausted`.
-    pub(super) async fn read(self: Arc<Self>, at_once: usize) -> Result<Spans> {
-        let Chosen { pieces, traces, is_downsampled, memory: _memory } =
-            self.clone().choose(at_once).await?;
-        let mut spans = self.load_all(&pieces, traces, at_once).await?;
-        if is_downsampled {
-            spans.set_downsampled();
-        }
-        Ok(spans)
+    /// Returns the size of the sample without reading its spans. Errors: those of the sources,
+    /// `Exhausted`.
+    pub(super) async fn measure(self: Arc<Self>, at_once: usize) -> Result<SelectionSize> {
+        let chosen = self.choose(at_once).await?;
+        let ids: HashSet<u128> = chosen.traces.iter().map(|trace| trace.id).collect();
+        let spans = chosen.traces.iter().map(|trace| trace.rows.len()).sum();
+        Ok(SelectionSize { traces: ids.len(), spans })
     }
 
-    /// Reads the traces of several samples, each row group once. Also returns the ids of each sample's
-    /// traces. The samples must have the same sources and columns. Errors: those of the sources,
-    /// `Exhausted`.
+    /// Reads the traces of several samples, each row group once, from `at_once` pieces at a time. Also
+    /// returns the ids of each sample's traces. The spans count as downsampled if the first sample is.
+    /// The samples must have the same sources and columns. Errors: those of the sources, `Exhausted`.
     pub(super) async fn read_together(
         samplers: Vec<Arc<Self>>,
         at_once: usize,
@@ -179,6 +180,8 @@ impl Sampler {
         let mut is_downsampled = false;
         for sampler in samplers {
             let chosen = sampler.choose(at_once).await?;
+            first.metrics.traces(chosen.traces.len() as u64);
+            is_downsampled |= ids.is_empty() && chosen.is_downsampled;
             let mut shared_numbers = Vec::new();
             for piece in chosen.pieces {
                 let own = pieces.len();
@@ -194,7 +197,6 @@ impl Sampler {
                 traces.push(trace);
             }
             memory.push(chosen.memory);
-            is_downsampled |= chosen.is_downsampled;
         }
         traces.sort_unstable_by_key(|trace| (trace.piece, trace.group, trace.rows.start, trace.id));
         traces.dedup_by_key(|trace| (trace.piece, trace.id));
@@ -221,7 +223,6 @@ impl Sampler {
         stream::iter(searches).buffer_unordered(at_once).try_collect::<()>().await?;
 
         let (traces, is_downsampled) = std::mem::take(&mut *self.kept.lock()).finish();
-        self.metrics.traces(traces.len() as u64);
         Ok(Chosen { pieces, traces, is_downsampled, memory })
     }
 
