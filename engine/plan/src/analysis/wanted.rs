@@ -13,8 +13,9 @@ use skein_catalog::ranges::Ranges;
 use skein_changes::Key;
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
-    spansets::{SpansetPipeline, TraceMatch},
+    spansets::{SpansetPipeline, TraceMatch, filter_rows},
 };
+use skein_series::traces::FrameTraces;
 use skein_source::{
     SourceRef,
     indexed::{Required, seconds_of},
@@ -63,7 +64,7 @@ pub(super) struct Wanted {
     pub(super) ids: Option<Vec<u128>>,
     /// The traces that this search finds in this window are not wanted.
     pub(super) without: Option<(SpansetPipeline, Window)>,
-    /// True if the analysis must know which spans the search has found.
+    /// True if the analysis must know which spans the search has found. Needs [`Timing::Overlap`].
     pub(super) marks_matches: bool,
     /// The only span and event attributes that must be read. None reads all.
     pub(super) keys: Option<Vec<Key<'static>>>,
@@ -170,6 +171,19 @@ impl Wanted {
     pub(super) fn needs(&self, source: &SourceRef) -> ColumnNeeds {
         let mut needs = self.search.needs(source);
         self.without.iter().for_each(|(search, _)| needs.add_all(&search.needs(source)));
+        needs.add_all(&self.needs_of_slices(source));
+        needs
+    }
+
+    /// Returns the columns that tell whether a row lies in a slice.
+    fn needs_of_slices(&self, source: &SourceRef) -> ColumnNeeds {
+        let mut needs = ColumnNeeds::default();
+        if !matches!(self.timing, Timing::Overlap(_)) {
+            FrameTraces::add_needs(&mut needs, source);
+        }
+        if matches!(self.timing, Timing::SpanStart(_)) {
+            needs.add(Column::StartOffset);
+        }
         needs
     }
 
@@ -185,13 +199,21 @@ impl Wanted {
     ) -> Result<Vec<TraceMatch>> {
         let expected = self.needs(source);
         let mut frame = Frame::new(source.clone(), group, None, pool).expecting(expected);
-        let mut active = self.rows_in_time(&mut frame, group, excluded, metrics).await?;
+        let window = if let Timing::Overlap(window) = self.timing { Some(window) } else { None };
+        let mut active = active_rows(&mut frame, group, window, excluded, metrics).await?;
         if let Some(ranges) = self.rows_of_ids(source, group) {
             let mut is_wanted = vec![false; frame.len()];
             ranges.into_iter().for_each(|rows| is_wanted[rows].fill(true));
             active = &active & &BooleanBuffer::from(is_wanted);
         }
-        let mut found = self.search.run(&mut frame, group, &active, usize::MAX, metrics).await?;
+        let mut found = match &self.timing {
+            Timing::Overlap(_) => {
+                self.search.run(&mut frame, group, &active, usize::MAX, metrics).await?
+            }
+            Timing::TraceStart(slices) | Timing::SpanStart(slices) => {
+                self.find_in_slices(slices, &mut frame, group, &active, metrics).await?
+            }
+        };
         frame.hold(found.len() * MATCH_BYTES)?;
         if let Some((search, window)) = self.without.as_ref().filter(|_| !found.is_empty()) {
             let active = active_rows(&mut frame, group, Some(*window), excluded, metrics).await?;
@@ -203,33 +225,45 @@ impl Wanted {
         Ok(found)
     }
 
-    async fn rows_in_time(
+    /// Returns the traces of the slices, without spansets. The starts of traces are in the index, and
+    /// those of spans are decoded only where the filter has matched.
+    async fn find_in_slices(
         &self,
+        slices: &[Range<u64>],
         frame: &mut Frame,
         group: usize,
-        excluded: &[Range<usize>],
+        active: &BooleanBuffer,
         metrics: &ScanMetrics,
-    ) -> Result<BooleanBuffer> {
-        let (slices, columns) = match &self.timing {
-            Timing::Overlap(window) => {
-                return active_rows(frame, group, Some(*window), excluded, metrics).await;
-            }
-            Timing::TraceStart(slices) => (slices, vec![Column::TraceStart]),
-            Timing::SpanStart(slices) => (slices, vec![Column::TraceStart, Column::StartOffset]),
+    ) -> Result<Vec<TraceMatch>> {
+        let [filter] = self.search.filters() else {
+            return Err(Error::internal("a search in time slices must be a single filter"));
         };
-        let active = active_rows(frame, group, None, excluded, metrics).await?;
-        frame.load(&ColumnNeeds { columns: columns.clone(), events: Vec::new() }, metrics).await?;
-        let terms = columns.iter().map(|&column| frame.ints(column)).collect::<Result<Vec<_>>>()?;
-        // Nearly all rows lie in the same slice or gap as the one before.
-        let (mut times, mut is_slice) = (0..0_u64, false);
-        let in_slices = BooleanBuffer::collect_bool(frame.len(), |row| {
-            let start = terms.iter().fold(0_i64, |sum, term| sum.wrapping_add(term.value(row)));
-            if !times.contains(&(start as u64)) {
-                (times, is_slice) = slice_or_gap(slices, start as u64);
+        let matches = filter_rows(filter, frame, group, active, metrics).await?;
+        if matches.count_set_bits() == 0 {
+            return Ok(Vec::new());
+        }
+        let needs = self.needs_of_slices(frame.source());
+        frame.load_rows(&needs, &matches, metrics).await?;
+        let is_by_span = matches!(self.timing, Timing::SpanStart(_));
+        let offsets = is_by_span.then(|| frame.ints(Column::StartOffset)).transpose()?;
+        let is_in_slice = |start: i64| touches(slices, start as u64, start as u64);
+        let traces = FrameTraces::of(frame)?;
+        let mut found = Vec::new();
+        for (start, rows) in traces.iter() {
+            let mut matching = rows.clone().filter(|&row| matches.value(row));
+            let is_wanted = match offsets {
+                Some(offsets) => {
+                    matching.any(|row| is_in_slice(start.wrapping_add(offsets.value(row))))
+                }
+                None => is_in_slice(start) && matching.next().is_some(),
+            };
+            if is_wanted {
+                let id = u128::from_be_bytes(traces.of_row(rows.start).0.0);
+                let rows = rows.start as u32..rows.end as u32;
+                found.push(TraceMatch { id, rows, spansets: Vec::new() });
             }
-            is_slice
-        });
-        Ok(&active & &in_slices)
+        }
+        Ok(found)
     }
 
     /// Returns the rows that the wanted ids have in a row group, or None if any id will do.
@@ -239,15 +273,6 @@ impl Wanted {
         let found = self.ids.as_ref()?.iter().filter_map(|&id| source.traces().rows_of(id));
         let own = found.filter(|rows| first <= rows.start && rows.end <= end);
         Some(own.map(|rows| rows.start - first..rows.end - first).collect())
-    }
-}
-
-/// Returns the slice that has `time` and true, or else the gap that has it and false.
-fn slice_or_gap(slices: &[Range<u64>], time: u64) -> (Range<u64>, bool) {
-    let (before, after) = slices.split_at(slices.partition_point(|slice| slice.end <= time));
-    match after.first() {
-        Some(slice) if slice.start <= time => (slice.clone(), true),
-        next => (before.last().map_or(0, |it| it.end)..next.map_or(u64::MAX, |it| it.start), false),
     }
 }
 
