@@ -7,8 +7,8 @@ use skein_base::{error::Result, time::Window};
 use crate::{
     answers::Operation,
     names::folded,
-    scan::{self, Cell, Episode, Period, Rule, Tally},
-    source::{Source, Steps},
+    scan::{self, Cell, Episode, HITS_MIN, OBSERVATIONS_MIN, Period, Rule, Tally},
+    source::{CountSeries, Source, Steps},
     visits::EXPORT_SECONDS,
 };
 
@@ -44,6 +44,19 @@ pub(crate) struct OperationCounts {
 impl OperationCounts {
     fn new(len: usize) -> Self {
         Self { all: vec![0.0; len], failed: vec![0.0; len], durations: BTreeMap::new() }
+    }
+
+    fn add(&mut self, series: &CountSeries) {
+        let len = self.all.len();
+        let add = |sums: &mut [f64]| {
+            sums.iter_mut().zip(&series.counts).for_each(|(sum, &count)| *sum += count as f64);
+        };
+        add(&mut self.all);
+        let bucket = self.durations.entry(series.duration_nanos_max);
+        add(bucket.or_insert_with(|| vec![0.0; len]));
+        if series.failed {
+            add(&mut self.failed);
+        }
     }
 
     fn longest_seconds(&self, step: usize) -> f64 {
@@ -98,18 +111,12 @@ impl Counts {
     pub(crate) async fn in_steps(source: &dyn Source, steps: Steps) -> Result<Self> {
         let len = steps.len;
         let mut operations = BTreeMap::new();
-        for series in source.counts(steps).await? {
-            let operation = Operation { service: series.service, operation: folded(&series.name) };
+        let found = source.counts(steps).await?;
+        for own in found.chunk_by(|a, b| a.service == b.service && a.name == b.name) {
+            let operation =
+                Operation { service: own[0].service.clone(), operation: folded(&own[0].name) };
             let counts = operations.entry(operation).or_insert_with(|| OperationCounts::new(len));
-            let add = |sums: &mut [f64]| {
-                sums.iter_mut().zip(&series.counts).for_each(|(sum, &count)| *sum += count as f64);
-            };
-            add(&mut counts.all);
-            let bucket = counts.durations.entry(series.duration_nanos_max);
-            add(bucket.or_insert_with(|| vec![0.0; len]));
-            if series.failed {
-                add(&mut counts.failed);
-            }
+            own.iter().for_each(|series| counts.add(series));
         }
         Ok(Self { steps, operations })
     }
@@ -209,6 +216,9 @@ impl Counts {
         let until = self.steps.time(last) + (passed - 0.5) * f64::from(self.steps.step_seconds)
             - EXPORT_SECONDS;
         for (operation, counts) in &self.operations {
+            if counts.all.iter().sum::<f64>() < OBSERVATIONS_MIN {
+                continue;
+            }
             let candidate = |slow_nanos, episode| Candidate {
                 operation: operation.clone(),
                 slow_nanos,
@@ -217,6 +227,9 @@ impl Counts {
             let longest: Vec<f64> =
                 (0..self.steps.len).map(|step| counts.longest_seconds(step)).collect();
             let episodes_of = |hits: &[f64], factor: f64| {
+                if hits.iter().sum::<f64>() < HITS_MIN {
+                    return Vec::new();
+                }
                 self.episodes(&self.cells(hits, counts, &longest), factor, until, margin)
             };
             let errors = episodes_of(&counts.failed, ERRORS_FACTOR);

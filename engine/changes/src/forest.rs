@@ -10,6 +10,7 @@ use crate::{
     answers::Operation,
     source::trace_rank,
     spans::{Row, SpanId, Spans, TraceId},
+    wording,
 };
 
 pub(crate) struct Forest<'a> {
@@ -22,6 +23,8 @@ pub(crate) struct Forest<'a> {
     pub(crate) operations: Vec<(&'a str, &'a str)>,
     /// Per operation: the number of its spans within a visit, and of those that are entries.
     places: Vec<[usize; 2]>,
+    /// Per operation: whether its name is that of a DNS lookup or of the setup of a socket.
+    transports: Vec<bool>,
 }
 
 pub(crate) struct Node<'a> {
@@ -83,6 +86,7 @@ impl<'a> Forest<'a> {
             traces: Vec::new(),
             operations: pairs.iter().map(texts).collect(),
             places: vec![[0; 2]; pairs.len()],
+            transports: pairs.iter().map(|it| wording::is_transport(spans.text(it.1))).collect(),
         };
         for trace in rows.chunk_by(|a, b| a.1.trace_id == b.1.trace_id) {
             forest.add_trace(trace);
@@ -178,6 +182,10 @@ impl<'a> Forest<'a> {
                 Kind::Client | Kind::Producer => inner > 0,
                 Kind::Internal | Kind::Unspecified => inner > entries,
             }
+    }
+
+    pub(crate) fn has_transport_name(&self, node: usize) -> bool {
+        self.transports[self.nodes[node].operation]
     }
 
     pub(crate) fn name(&self, node: usize) -> &'a str {

@@ -59,7 +59,7 @@ pub(crate) fn is_side_effect(forest: &Forest<'_>, node: usize) -> bool {
 pub(crate) fn is_transport(forest: &Forest<'_>, node: usize) -> bool {
     let span = &forest.nodes[node];
     matches!(span.row.kind, Kind::Internal | Kind::Client)
-        && (node..span.end).take(RELATIVES_MAX).all(|it| wording::is_transport(forest.name(it)))
+        && (node..span.end).take(RELATIVES_MAX).all(|it| forest.has_transport_name(it))
 }
 
 fn calls_beside(forest: &Forest<'_>, node: usize) -> impl Iterator<Item = usize> {

@@ -20,6 +20,9 @@ pub(crate) const HITS_MIN: f64 = 3.0;
 /// Fewer observations outside of a period do not show what is usual.
 const OUTSIDE_MIN: f64 = 5.0;
 
+/// A series with fewer observations has no episode.
+pub(crate) const OBSERVATIONS_MIN: f64 = HITS_MIN + OUTSIDE_MIN;
+
 /// A claim must be this many times likelier than its opposite.
 const ODDS: f64 = 100.0;
 
@@ -193,7 +196,8 @@ pub(crate) fn episodes(cells: &[Cell], rule: Rule) -> Vec<Episode> {
 
 /// Like [`episodes`], but the dispersion ignores `margin` cells on both sides of each start and end.
 pub(crate) fn episodes_with_margin(cells: &[Cell], rule: Rule, margin: usize) -> Vec<Episode> {
-    if cells.iter().map(|cell| cell.tally.hits).sum::<f64>() < HITS_MIN {
+    let whole = cells.iter().fold(Tally::default(), |sum, cell| sum.plus(cell.tally));
+    if whole.hits < HITS_MIN || whole.all < OBSERVATIONS_MIN {
         return Vec::new();
     }
     let mut scan = Scan::new(cells, rule);
@@ -363,12 +367,12 @@ impl<'a> Scan<'a> {
 
     /// Returns, for each free stretch, its likeliest period and its likeliest period that lasts to
     /// the end, if the share is `high` inside and `low` outside.
-    fn likeliest(&self, low: f64, high: f64) -> Vec<Range<usize>> {
-        let ranges = self.free().flat_map(|free| {
+    fn likeliest(&self, low: f64, high: f64) -> impl Iterator<Item = Range<usize>> {
+        let ranges = self.free().flat_map(move |free| {
             let (_, best, last) = likeliest_in(self.cells, free, low, high);
             [best, last]
         });
-        ranges.filter(|range| !range.is_empty()).collect()
+        ranges.filter(|range| !range.is_empty())
     }
 
     /// A fault that hits a part of the calls has pauses. It has ended only if the calls after it

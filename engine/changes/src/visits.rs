@@ -488,9 +488,10 @@ impl<'a> Visits<'a> {
         let mut series = Vec::new();
         let (service_count, operation_count) = (services.len(), operations.len());
         for visits in services.into_values() {
-            operations.retain(|&operation, own| {
-                operation != visits[0].operation || own.len() != visits.len()
-            });
+            let operation = visits[0].operation;
+            if operations.get(&operation).is_some_and(|own| own.len() == visits.len()) {
+                operations.remove(&operation);
+            }
             series.push(self.by_trace(visits, service_count));
         }
         series.extend(operations.into_values().map(|it| self.by_trace(it, operation_count)));

@@ -110,6 +110,9 @@ impl Calls<'_> {
     }
 
     fn repeated(&self) -> Vec<Finding> {
+        if self.counts.iter().all(|&count| count <= 1.0) {
+            return Vec::new();
+        }
         let usual = usual(&self.counts).max(1.0);
         let sizes: Vec<Size> = (self.counts.iter().enumerate())
             .map(|(at, count)| Size {
@@ -168,6 +171,9 @@ impl Calls<'_> {
     }
 
     fn missing(&self) -> Vec<Finding> {
+        if (self.counts.iter().filter(|&&count| count == 0.0).count() as f64) < MISSING_TRACES_MIN {
+            return Vec::new();
+        }
         // A trace that was read for a candidate has the candidate's call for sure.
         let mut places: Vec<usize> = (0..self.parents.len()).collect();
         places.retain(|&at| self.visits.uses[self.parents[at]] == Use::All);

@@ -127,11 +127,12 @@ impl Errors {
 }
 
 pub(super) fn in_series(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
-    let all = Errors::new(
-        visits,
-        series,
-        series.traces.iter().flatten().filter_map(|it| it.failure).collect(),
-    );
+    let failures: HashSet<usize> =
+        series.traces.iter().flatten().filter_map(|it| it.failure).collect();
+    if (failures.len() as f64) < scan::HITS_MIN {
+        return Vec::new();
+    }
+    let all = Errors::new(visits, series, failures);
     // Everyday errors would blur the start, the origin and the impact of a fault, or hide it.
     let unusual = if all.episodes.is_empty() {
         let is_rejection = |node: usize| {

@@ -11,7 +11,7 @@ use crate::{
     requests::TraceKind,
     rise::{self, LARGE_FACTOR, Rise, Size},
     sample::Sample,
-    scan::{Cause, HITS_MIN},
+    scan::{Cause, HITS_MIN, OBSERVATIONS_MIN},
     statistics::{difference_at_least, frequent, heaviest, median, quantile},
     text::{duration, duration_condition, operation_condition, percent},
     visits::{NOISE_SECONDS, Role, Series, Time, Visit, Visits},
@@ -48,6 +48,9 @@ enum Place {
 }
 
 pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
+    if (series.traces.len() as f64) < OBSERVATIONS_MIN {
+        return Vec::new();
+    }
     let mut traces = series.traces.clone();
     for trace in &mut traces {
         trace.retain(|visit| {
@@ -59,7 +62,9 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
         Search::new(visits, &traces, Place::Within, None).findings(sample, series.peers);
     // A service that is short of CPU is also late to send its calls and to read their answers.
     let service = visits.service(series.traces[0][0]);
-    if visits.callees.contains_key(service) {
+    let calls = own_spans(visits, &traces).filter(|&it| visits.roles[it] == Role::Client);
+    let callees = calls.map(|call| visits.forest.nodes[call + 1].row.service);
+    if visits.callees.contains_key(service) && has_several(callees) {
         let search = Search::new(visits, &traces, Place::Outbound, None);
         findings.extend(search.findings(sample, series.peers));
     }
@@ -67,6 +72,11 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
     if findings.is_empty() {
         findings =
             Search::new(visits, &traces, Place::External, None).findings(sample, series.peers);
+    }
+    // The search of a sole dependency would repeat the last one.
+    let dependencies = own_spans(visits, &traces).filter_map(|it| visits.dependency(it));
+    if findings.is_empty() && !has_several(dependencies) {
+        return findings;
     }
     let is_in_calls = |finding: &Finding| {
         let calls = finding.culprits().iter().filter(|&&it| visits.dependency(it).is_some());
@@ -85,10 +95,20 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
     findings
 }
 
+/// Returns the spans that the service has made for these visits.
+fn own_spans(visits: &Visits<'_>, traces: &[Vec<&Visit>]) -> impl Iterator<Item = usize> {
+    traces.iter().flatten().flat_map(move |visit| visits.forest.local(visit.node))
+}
+
+/// Returns whether two of the items differ.
+fn has_several<T: PartialEq>(mut items: impl Iterator<Item = T>) -> bool {
+    items.next().is_some_and(|first| items.any(|other| other != first))
+}
+
 /// Returns the dependencies with the most calls that take several times as long as usual.
 fn slowest_dependencies<'a>(visits: &Visits<'a>, traces: &[Vec<&Visit>]) -> Vec<&'a str> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in traces.iter().flatten().flat_map(|visit| visits.forest.local(visit.node)) {
+    for node in own_spans(visits, traces) {
         if visits.times[node].ratio() >= LARGE_FACTOR
             && let Some(name) = visits.dependency(node)
         {
