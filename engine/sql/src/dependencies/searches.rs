@@ -133,6 +133,10 @@ impl EdgeCalls {
 
     /// Returns the searches for the client spans that no span has answered.
     fn of_caller(&self, client: &str, outcome: &str) -> Vec<String> {
+        let own = [&self.plain, &self.databases, &self.hosts, &self.sockets];
+        if own.iter().all(|conditions| conditions.is_empty()) {
+            return Vec::new();
+        }
         let of_kind = |kind: &str, conditions: &BTreeSet<String>, outcome: &str| {
             let peer = (!conditions.is_empty()).then(|| any_of(conditions.iter().cloned()))?;
             Some(format!("{{ {} && kind = {kind} && {peer}{outcome} }}", service(client)))
@@ -141,7 +145,6 @@ impl EdgeCalls {
         let refused = of_kind("internal", &self.sockets, FAILED).map(|sockets| {
             let keys = [SERVER_ADDRESS, PEER_NAME].into_iter().chain(URL);
             let unnamed = Vec::from_iter(keys.map(|key| format!("span.{key} = nil"))).join(" && ");
-            let own = [&self.plain, &self.databases, &self.hosts, &self.sockets];
             let peer = any_of(own.into_iter().flatten().cloned().chain([unnamed]));
             format!("{{ kind = client }} !> ({{ kind = client{FAILED} && {peer} }} !~ {sockets})")
         });

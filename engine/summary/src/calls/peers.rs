@@ -9,8 +9,8 @@ use std::{
     sync::Arc,
 };
 
-use arrow::buffer::BooleanBuffer;
-use hashbrown::HashSet;
+use arrow::{array::Array, buffer::BooleanBuffer};
+use hashbrown::{HashMap, HashSet};
 use skein_base::{
     conventions::{
         DATABASE_SYSTEM, PEER_NAME, PORT, SERVER_ADDRESS, SOCKET_ADDRESS, SOCKET_PORT, TargetForm,
@@ -23,7 +23,7 @@ use skein_eval::{
     vector::{Vector, kind_of, status_of},
 };
 use skein_source::SourceRef;
-use skein_spans::{schema::Column, value::Value};
+use skein_spans::{read::Typed, schema::Column, value::Value};
 use skein_traceql::{AttributeScope, FieldRef, Kind, Status};
 
 use super::{Connection, ServiceCodes};
@@ -31,7 +31,7 @@ use super::{Connection, ServiceCodes};
 const SEPARATOR: char = '\u{1f}';
 
 /// What a client span stands for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     /// A call to its peer.
     Call,
@@ -135,6 +135,42 @@ struct Attribute {
     exists: BooleanBuffer,
 }
 
+/// Returns the value of `row` if it is a string. Unlike [`Vector::get`], this does not copy it.
+fn text_of(vector: &Vector, row: usize) -> Option<&str> {
+    let value = match vector {
+        Vector::Typed(Typed::Text(texts)) => return texts.get(row),
+        Vector::Text(texts, _) => return Some(texts.get(row).unwrap_or_default()),
+        Vector::First(vectors) => {
+            let has_value = |it: &&Vector| text_of(it, row).is_some() || it.get(row) != Value::Nil;
+            return text_of(vectors.iter().find(has_value)?, row);
+        }
+        Vector::Const(value, _) => value,
+        Vector::Indexed(keys, values) if keys.is_valid(row) => {
+            values.get(keys.value(row) as usize)?
+        }
+        Vector::Values(values) => &values[row],
+        _ => return None,
+    };
+    if let Value::String(text) = value { Some(&**text) } else { None }
+}
+
+/// The value of an attribute with a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Port<'a> {
+    Number(i64),
+    Text(&'a str),
+}
+
+impl Port<'_> {
+    /// Returns it as a literal of TraceQL.
+    fn literal(self) -> String {
+        match self {
+            Self::Number(number) => number.to_string(),
+            Self::Text(text) => format!("\"{text}\""),
+        }
+    }
+}
+
 /// The attributes that name peers, in their order of precedence.
 struct Attributes {
     names: Vec<Attribute>,
@@ -162,33 +198,34 @@ impl Attributes {
         self.names.iter().any(|it| it.exists.value(row) && keys.contains(&it.key))
     }
 
-    /// Returns the first attribute that names the peer and is `wanted`, with its value.
+    /// Returns the rows that have one of `keys`.
+    fn rows_with(&self, keys: &[&str], rows: usize) -> BooleanBuffer {
+        let present = self.names.iter().filter(|it| keys.contains(&it.key));
+        present.fold(BooleanBuffer::new_unset(rows), |all, it| &all | &it.exists)
+    }
+
+    /// Returns the first attribute that names the peer and is `wanted`, and the name.
     fn first(
         &self,
         row: usize,
         wanted: impl Fn(TargetForm) -> bool,
-    ) -> Option<(&Attribute, Arc<str>)> {
+    ) -> Option<(&'static str, &str)> {
         let mut present = self.names.iter().filter(|it| it.exists.value(row) && wanted(it.form));
-        present.find_map(|it| match it.values.get(row) {
-            Value::String(value) if it.form.name(&value).is_some() => Some((it, value)),
-            _ => None,
-        })
+        present.find_map(|it| Some((it.key, it.form.name(text_of(&it.values, row)?)?)))
     }
 
-    /// Writes the port to `literal`, and returns its attribute.
-    fn port(&self, row: usize, naming_key: &str, literal: &mut String) -> &'static str {
-        literal.clear();
+    /// Returns the attribute with the port, and its value.
+    fn port(&self, row: usize, naming_key: &str) -> Option<(&'static str, Port<'_>)> {
         // Beside a host name, the socket may be that of a proxy.
         let is_wanted = |key: &str| key != SOCKET_PORT || SOCKET_ADDRESS.contains(&naming_key);
-        for port in self.ports.iter().filter(|it| it.exists.value(row) && is_wanted(it.key)) {
-            let _ = match port.values.get(row) {
-                Value::Int(number) => write!(literal, "{number}"),
-                Value::String(text) if text.parse::<u16>().is_ok() => write!(literal, "\"{text}\""),
-                _ => continue,
-            };
-            return port.key;
-        }
-        ""
+        let mut present = self.ports.iter().filter(|it| it.exists.value(row) && is_wanted(it.key));
+        present.find_map(|it| match text_of(&it.values, row) {
+            Some(text) => text.parse::<u16>().is_ok().then_some((it.key, Port::Text(text))),
+            None => match it.values.get(row) {
+                Value::Int(number) => Some((it.key, Port::Number(number))),
+                _ => None,
+            },
+        })
     }
 
     /// Returns the host and the port that a span has connected to. The host is empty if it is unknown.
@@ -197,15 +234,14 @@ impl Attributes {
             it.form == TargetForm::Url || [SERVER_ADDRESS, PEER_NAME].contains(&it.key)
         };
         let mut addresses = self.names.iter().filter(is_address);
-        let address = addresses.find_map(|it| match it.values.get(row) {
-            Value::String(value) => it.form.name(&value).map(str::to_owned),
-            _ => None,
-        });
+        let address = addresses.find_map(|it| it.form.name(text_of(&it.values, row)?));
         let Some(address) = address else { return (String::new(), None) };
-        let (host, in_name) = split_port(&address);
-        let mut literal = String::new();
-        self.port(row, SERVER_ADDRESS, &mut literal);
-        (host.to_owned(), in_name.or_else(|| literal.trim_matches('"').parse().ok()))
+        let (host, in_name) = split_port(address);
+        let of_attribute = || match self.port(row, SERVER_ADDRESS)?.1 {
+            Port::Number(number) => u16::try_from(number).ok(),
+            Port::Text(text) => text.parse::<u16>().ok(),
+        };
+        (host.to_owned(), in_name.or_else(of_attribute))
     }
 }
 
@@ -225,6 +261,8 @@ struct Trees<'a> {
     statuses: &'a [i32],
     services: ServiceCodes,
     attributes: Attributes,
+    has_database_system: BooleanBuffer,
+    has_url: BooleanBuffer,
 }
 
 impl Trees<'_> {
@@ -237,7 +275,7 @@ impl Trees<'_> {
     }
 
     fn is_database_call(&self, row: usize) -> bool {
-        self.is_client(row) && self.attributes.has_any(&DATABASE_SYSTEM, row)
+        self.is_client(row) && self.has_database_system.value(row)
     }
 
     /// Returns what lies below each span, and the number of its children.
@@ -253,8 +291,7 @@ impl Trees<'_> {
                 || kind_of(self.kinds[row]) == Kind::Server
                 || self.services.caller(self.distances, row).is_some();
             above.database_call |= own.database_call || self.is_database_call(row);
-            above.http_call |=
-                own.http_call || (self.is_client(row) && self.attributes.has_any(&URL, row));
+            above.http_call |= own.http_call || (self.is_client(row) && self.has_url.value(row));
         }
         all
     }
@@ -329,33 +366,36 @@ impl Trees<'_> {
 /// Returns the peers of the `chosen` spans, which must be whole traces. Errors: `Data`, `Internal`,
 /// `Exhausted`.
 pub fn peers_of(frame: &Frame, chosen: &BooleanBuffer) -> Result<Vec<Peer>> {
+    let attributes = Attributes::of(frame)?;
     let trees = Trees {
         kinds: frame.small_ints(Column::Kind)?.values(),
         distances: frame.small_ints(Column::ParentDistance)?.values(),
         statuses: frame.small_ints(Column::StatusCode)?.values(),
         services: ServiceCodes::of(frame)?,
-        attributes: Attributes::of(frame)?,
+        has_database_system: attributes.rows_with(&DATABASE_SYSTEM, frame.len()),
+        has_url: attributes.rows_with(&URL, frame.len()),
+        attributes,
     };
-    let mut texts: HashSet<Arc<str>> = HashSet::new();
-    let mut text = String::new();
-    let mut port = String::new();
+    // Thousands of spans share an address, so its text is written only once.
+    let mut texts: HashMap<_, Arc<str>> = HashMap::new();
     let mut peers = Vec::new();
     for (row, role, callee) in trees.clients(chosen) {
         let naming = trees.attributes.first(row, |_| true);
         if naming.is_none() && role != Role::Answered {
             continue;
         }
-        let key = naming.as_ref().map_or("", |it| it.0.key);
-        let name = naming.as_ref().and_then(|it| it.0.form.name(&it.1)).unwrap_or_default();
+        let (key, name) = naming.unwrap_or_default();
         let system = trees.attributes.first(row, |form| form == TargetForm::Database);
-        let system = system.as_ref().map_or("", |it| &*it.1);
-        let port_key = trees.attributes.port(row, key, &mut port);
-        let address = Address { role, key, port_key, port: &port, system, callee, name };
-        text.clear();
-        let _ = write!(text, "{address}");
+        let system = system.map_or("", |it| it.1);
+        let port = trees.attributes.port(row, key);
+        let text = texts.entry((role, key, name, system, callee, port)).or_insert_with(|| {
+            let (port_key, port) = port.map(|it| (it.0, it.1.literal())).unwrap_or_default();
+            let address = Address { role, key, port_key, port: &port, system, callee, name };
+            Arc::from(address.to_string())
+        });
         peers.push(Peer {
             row,
-            name: texts.get_or_insert_with(text.as_str(), |text| text.into()).clone(),
+            name: Arc::clone(text),
             connection: if system.is_empty() { Connection::Host } else { Connection::Database },
         });
     }
