@@ -111,6 +111,9 @@ export interface Failures {
   others: number;
 }
 
+/** Whether the last list had errors without a message. The next one then probably needs their events too. */
+let hadSilentErrors = false;
+
 /** Returns the errors by service and by their message without its ids, the most frequent first. */
 export async function errors({ from, to }: Range, signal: AbortSignal): Promise<Failures> {
   const inRange = `start_time >= ${time(from)} AND start_time < ${time(to)}`;
@@ -128,9 +131,11 @@ export async function errors({ from, to }: Range, signal: AbortSignal): Promise<
       signal,
     );
   };
-  let rows = await grouped(["message"], "code", failed);
+  const needsEvents = hadSilentErrors;
+  const hasSilent = (rows: Row[]) => rows.some(({ message }) => message === "");
+  let rows: Row[] = needsEvents ? [] : await grouped(["message"], "code", failed);
   // Events are read only if they can change the list: they only divide the rows without a message.
-  if (rows.some(({ message }) => message === "")) {
+  if (needsEvents || hasSilent(rows)) {
     rows = await grouped(
       Object.keys(REASONS),
       "CASE WHEN coalesce(exception_type, exception_message, log_body) IS NULL THEN code END",
@@ -138,6 +143,7 @@ export async function errors({ from, to }: Range, signal: AbortSignal): Promise<
        ON failed.trace_id = event.trace_id AND failed.span_id = event.span_id AND message = ''`,
     );
   }
+  hadSilentErrors = hasSilent(rows);
   return {
     rows: rows.map(failureOf),
     others: rows.reduce((rest, { spans }) => rest - Number(spans), Number(rows[0]?.total ?? 0)),
