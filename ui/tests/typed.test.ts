@@ -24,7 +24,11 @@ test("TraceQL stays as it is, and a condition gets its braces", () => {
     ["log.severity_text=WARN", 'event.log.severity_text = "WARN"'],
     ["event:name = exception", 'event:name = "exception"'],
     ["span:status = error", "span:status = error"],
-    ["status>=500", "(span.http.response.status_code >= 500 || span.http.status_code >= 500)"],
+    [
+      "status>=500",
+      '(span.http.response.status_code >= 500 || span.http.response.status_code >= "500" || span.http.status_code >= 500 || span.http.status_code >= "500")',
+    ],
+    ["http.status_code>499", '(.http.status_code > 499 || .http.status_code > "499")'],
   ]) {
     assert.equal(asQuery(typed), `{ ${condition} }`);
   }

@@ -64,14 +64,21 @@ function conditionsOf(typed: string): string | undefined {
   }
 }
 
+/** Returns the TraceQL field for a typed key, which may lack its scope. */
+export function fieldOf(key: string): string {
+  if (key === "service") return "resource.service.name";
+  return WHOLE_FIELD.test(key) ? key : attribute(EVENT_KEY.test(key) ? "event" : "", key);
+}
+
 function conditionOf(key: string, operator: string, value: string): string | undefined {
-  const isField = WHOLE_FIELD.test(key);
-  const scope = EVENT_KEY.test(key) ? "event" : "";
-  const field = key === "service" ? "resource.service.name" : isField ? key : attribute(scope, key);
+  const field = fieldOf(key);
   const term = (operand: string) => `${field} ${operator} ${operand}`;
   const bare = unquoted(value);
-  if (key === "status" && /^\d{3}$/.test(bare) && !operator.endsWith("~")) {
-    return `(${HTTP_STATUS_FIELDS.map((field) => `${field} ${operator} ${bare}`).join(" || ")})`;
+  const isCode = key === "status" || HTTP_STATUS_KEYS.some((known) => field.endsWith(`.${known}`));
+  if (isCode && /^\d{3}$/.test(bare) && !operator.endsWith("~")) {
+    // Some SDKs send the code as a string. Strings of three digits have the same order as their numbers.
+    const fields = key === "status" ? HTTP_STATUS_FIELDS : [field];
+    return `(${fields.map((field) => `${field} ${operator} ${bare} || ${field} ${operator} "${bare}"`).join(" || ")})`;
   }
   if (ENUM_FIELD.test(key)) return term(bare.toLowerCase());
   if (DURATION_FIELD.test(key) || OPERAND.test(value)) return term(value);
