@@ -129,26 +129,21 @@ export function timeMarks({ from, to }: Range, most: number, utc: boolean): numb
   }
 }
 
-/** The day of a text of {@link clock}, if it has one. */
-const DAY = /^.* /;
-
 /** The label of one of `marks`. Marks that are less than a minute apart show seconds. A day is named once. */
 export function markText(ms: number, marks: number[], utc: boolean): string {
   const isClose = marks.length > 1 && marks[1] - marks[0] < 60_000;
-  const text = isClose ? clock(ms, utc, true).slice(0, -4) : clock(ms, utc);
-  const before = marks[marks.indexOf(ms) - 1];
-  return before === undefined ? text : withoutDayOf(text, clock(before, utc));
-}
-
-function withoutDayOf(text: string, before: string): string {
-  return DAY.exec(text)?.[0] === DAY.exec(before)?.[0] ? text.replace(DAY, "") : text;
+  const relative = clock(ms, utc, isClose, marks[marks.indexOf(ms) - 1]);
+  const absolute = clock(ms, utc, isClose);
+  // A new day is named with its year if that is not the current one, and also if it is today.
+  const text = relative.includes(" ") && absolute.includes(" ") ? absolute : relative;
+  return isClose ? text.slice(0, -4) : text;
 }
 
 /** `28 Dec 02:48 – 02:56`, with seconds if the range is short and does not consist of whole minutes. */
 export function period({ from, to }: Range, utc: boolean): string {
   const hasSeconds = to - from < 5 * UNITS.m && (from % UNITS.m) + (to % UNITS.m) > 0;
-  const [start, end] = [from, to].map((ms) => (hasSeconds ? clock(ms, utc, true).slice(0, -4) : clock(ms, utc)));
-  return `${start} – ${withoutDayOf(end, start)}`;
+  const texts = [clock(from, utc, hasSeconds), clock(to, utc, hasSeconds, from)];
+  return texts.map((text) => (hasSeconds ? text.slice(0, -4) : text)).join(" – ");
 }
 
 const MONTHS = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sept", "Oct", "Nov", "Dec"];

@@ -239,9 +239,9 @@ test("on call: the service page breaks requests down by operation, version and a
     await page.getByLabel("Other attribute").fill(attribute);
     await page.getByRole("button", { name: "Apply", exact: true }).click();
   };
+  await groupBy("event.plan");
+  await page.getByRole("alert").getByText('Cannot group by "event.plan"').waitFor();
   await groupBy("plan");
-  await page.getByRole("alert").getByText('Cannot group by "plan"').waitFor();
-  await groupBy("span.plan");
   assert.equal((await cells("Breakdown, table", "(not set)"))[1], "10");
   assert.deepEqual(await figures("Breakdown, table", /^0/), ["0", "100", "50 %", "40 ms"]);
   await page.getByRole("link", { name: "0", exact: true }).click();
@@ -736,6 +736,13 @@ test("SQL with keys alone: run, read, open the trace", async () => {
   await page.keyboard.press("j");
   await page.keyboard.press("Enter");
   await page.waitForURL(/\/ui\/trace\//);
+});
+
+test("a click on a heading sorts the rows of a statement", async () => {
+  await open(`/ui/sql?q=${encodeURIComponent("SELECT * FROM (VALUES (9), (100), (20)) AS given(amount)")}`);
+  await page.getByRole("button", { name: "amount", exact: true }).click();
+  await page.locator('[aria-sort="descending"]').waitFor();
+  assert.deepEqual(await page.getByRole("cell").allTextContents(), ["100", "20", "9"]);
 });
 
 test("an exported CSV has no cell that a spreadsheet would run", async () => {

@@ -215,7 +215,7 @@ test("a series leads to its spans, whatever its query and the type of its label"
   ]) {
     await open("metrics", { q, step: "1m" });
     const cells = (await rowsOf("Series")).map((row) => Object.values(row)[0]);
-    assert.deepEqual(cells.map(({ text }) => text).sort(), ["200", "200", "nil"]);
+    assert.deepEqual(cells.map(({ text }) => text).sort(), ['"200"', "200", "nil"]);
     for (const { text, href } of cells) {
       const [[, , value]] = JSON.parse(new URL(href, proxy.url).searchParams.get("where"));
       const code = value?.stringValue ?? (value ? Number(value.intValue) : undefined);

@@ -24,7 +24,7 @@ export function within({ from, to }: Range): string {
 
 /** The number of spans or traces that the rows stand for. In downsampled blocks, one row stands for several. */
 export function weighted(condition?: string): string {
-  return `round(coalesce(sum(weight)${condition ? ` FILTER (WHERE ${condition})` : ""}, 0))`;
+  return `round(coalesce(sum(weight)${condition ? ` FILTER (WHERE ${condition})` : ""}, 0))::BIGINT`;
 }
 
 /** The sketch of a column, from which `sketch_percentile` reads weighted percentiles. */

@@ -15,9 +15,10 @@ import { Flame } from "./view.tsx";
 const WAYS_MAX = 20_000;
 
 function statement(query: string, range: Range): string {
-  return `SELECT path AS way, coalesce(min(service), '') AS service, ${weighted()} AS spans,
-  ${weighted("status = 'error'")} AS errors, sum(duration_nanos * weight) AS total, sum(self_time_nanos * weight) AS self
-FROM span_tree(${text(query)}, ${within(range)}) GROUP BY 1 ORDER BY total DESC NULLS LAST LIMIT ${WAYS_MAX}`;
+  return `SELECT path AS call_path, coalesce(min(service), '') AS service, ${weighted()} AS spans,
+  ${weighted("status = 'error'")} AS errors,
+  sum(duration_nanos * weight) / 1e6 AS total_ms, sum(self_time_nanos * weight) / 1e6 AS self_ms
+FROM span_tree(${text(query)}, ${within(range)}) GROUP BY 1 ORDER BY total_ms DESC NULLS LAST LIMIT ${WAYS_MAX}`;
 }
 
 export function FlameOfMany({ query, range }: { query: string; range: Range }) {
@@ -25,13 +26,13 @@ export function FlameOfMany({ query, range }: { query: string; range: Range }) {
   const load = useLoad(
     async (signal) => {
       const rows = await sql(statement(query, range), signal);
-      const ways = rows.map(({ way, service, spans, errors, total, self }) => ({
-        way: String(way),
+      const ways = rows.map(({ call_path, service, spans, errors, total_ms, self_ms }) => ({
+        way: String(call_path),
         service: String(service),
         spans: Number(spans),
         errors: Number(errors),
-        total: Number(total ?? 0),
-        self: Number(self ?? 0),
+        total: Math.round(Number(total_ms ?? 0) * 1e6),
+        self: Math.round(Number(self_ms ?? 0) * 1e6),
       }));
       return { nodes: ofWays(ways), isCut: rows.length === WAYS_MAX };
     },
@@ -50,7 +51,7 @@ export function FlameOfMany({ query, range }: { query: string; range: Range }) {
           {load.data?.isCut && `, of only the ${count(WAYS_MAX)} call paths with the most time`}
         </span>
         <span class="grow" />
-        <Take statement={() => statement(query, range)} name="ways" />
+        <Take statement={() => statement(query, range)} name="call-paths" />
       </header>
       <Flame nodes={nodes} colourOf={(service) => colours.get(service) ?? COLOURS} />
     </section>

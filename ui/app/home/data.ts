@@ -66,7 +66,7 @@ export interface Plan {
 /** Groups the requests of one service. */
 export interface Scope {
   service: string;
-  /** `name`, or a scoped attribute such as `span.http.route`. */
+  /** `name`, or an attribute such as `span.http.route` or `http.route`. */
   by: string;
   /** Keeps only these groups. */
   values?: string[];

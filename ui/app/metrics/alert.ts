@@ -4,18 +4,12 @@
 import { type Outline, rewrite } from "../ask/rewrite.ts";
 import { ARRIVAL_MS, type Range } from "../time.ts";
 import { type Answer, query as ask, keyOf, type Series, withoutGaps } from "./data.ts";
-
-const SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600 };
+import { stepMsOf } from "./steps.ts";
 
 /** An alert's chart goes on for this many windows after the alert, and is finer for as many before it. */
 const WINDOWS_AROUND = 3;
 /** The points per window there. The first number that gives whole seconds counts. */
 const POINTS_PER_WINDOW = [5, 4, 3, 2, 1];
-
-function stepMsOf(step: string): number | undefined {
-  const [, count, unit] = /^([1-9]\d*)([smh])$/.exec(step) ?? [];
-  return unit ? Number(count) * SECONDS[unit] * 1000 : undefined;
-}
 
 /** The server reads the first steps whole, so they have spans from before the range. They stay only if there is no other. */
 export function withinRange(answer: Answer, from: number, step: string): Answer {

@@ -4,10 +4,10 @@ import { COLOURED } from "../parts/timeplot.tsx";
 import type { Series } from "./data.ts";
 
 /** Returns what identifies each series of a chart. A quantile counts only if the chart has several. */
-export function keysOf(series: Pick<Series, "labels">[]): string[] {
+export function keysOf(series: (Pick<Series, "labels"> & Partial<Series>)[]): string[] {
   const quantiles = new Set(series.map(({ labels }) => labels.find(([key]) => key === "p")?.[1]));
   const counts = ([key]: [string, string]) => key !== "__name__" && (key !== "p" || quantiles.size > 1);
-  return series.map(({ labels }) => JSON.stringify(labels.filter(counts).sort()));
+  return series.map(({ labels, terms = [] }) => JSON.stringify([...labels.filter(counts).sort(), ...terms.toSorted()]));
 }
 
 /**

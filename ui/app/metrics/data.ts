@@ -48,6 +48,8 @@ interface Sent {
   series?: {
     labels?: KeyValue[];
     samples?: { timestampMs: string; value?: number | string }[];
+    /** Only in the answer to an instant query. */
+    value?: number | string;
     exemplars?: { labels?: KeyValue[]; value?: number; timestampMs: string }[];
   }[];
   status?: string;
@@ -64,6 +66,17 @@ export async function query(
 ): Promise<Answer> {
   const parameters = new URLSearchParams({ q: text, ...seconds(range), step, exemplars: String(exemplars) });
   return read(await json<Sent>(`/api/metrics/query_range?${parameters}`, signal), by);
+}
+
+/** Returns the value of each series over the whole range, by {@link keyOf}. */
+export async function overall(text: string, by: string[], range: Range, signal: AbortSignal) {
+  const parameters = new URLSearchParams({ q: text, ...seconds(range) });
+  return readInstant(await json<Sent>(`/api/metrics/query?${parameters}`, signal), by);
+}
+
+export function readInstant({ series = [] }: Sent, by: string[]): Map<string, number> {
+  const sampled = series.map(({ labels, value }) => ({ labels, samples: [{ timestampMs: "0", value }] }));
+  return new Map(read({ series: sampled }, by).series.map((one) => [keyOf(one), one.values[0]]));
 }
 
 const BOUND = "__bound";
@@ -125,16 +138,32 @@ function labelText(value: AnyValue | undefined): string {
   return value ? valueText(value) : "nil";
 }
 
+/** Returns the labels of each series. Where values differ only in their type, they are written as in TraceQL. */
+function distinctLabels(series: Series[]): [string, string][][] {
+  const typed = series.map(({ labels, terms }) =>
+    labels.map(([key, text]) => {
+      const value = terms.find((term) => term[0] === key)?.[2] as AnyValue | null | undefined;
+      const isWholeDouble = value?.doubleValue !== undefined && /^-?\d+$/.test(text);
+      const literal = value ? valueText(value, true) + (isWholeDouble ? ".0" : "") : text;
+      return { key, text, literal, id: JSON.stringify([key, text]) };
+    }),
+  );
+  const literals = new Map(typed.flat().map(({ id, literal }) => [id, literal]));
+  const ambiguous = new Set(typed.flat().flatMap(({ id, literal }) => (literals.get(id) === literal ? [] : id)));
+  return typed.map((labels) => labels.map(({ key, text, literal, id }) => [key, ambiguous.has(id) ? literal : text]));
+}
+
 /** Names series by the labels that differ among them. */
 function name(series: Series[]) {
+  const all = distinctLabels(series);
   const values = new Map<string, Set<string>>();
-  for (const { labels } of series) {
+  for (const labels of all) {
     for (const [key, value] of labels) values.set(key, (values.get(key) ?? new Set()).add(value));
   }
   const differ = (key: string) => (values.get(key)?.size ?? 0) > 1;
-  for (const one of series) {
-    const different = one.labels.filter(([key]) => differ(key));
-    const shown = different.length > 0 ? different : one.labels;
+  for (const [at, one] of series.entries()) {
+    const different = all[at].filter(([key]) => differ(key));
+    const shown = different.length > 0 ? different : all[at];
     one.name = shown
       .map(([key, value]) => (key === "p" ? `p${Number((Number(value) * 100).toPrecision(12))}` : value || '""'))
       .join(" · ");

@@ -1,23 +1,25 @@
 // One metrics query: its plot, and its series as a table.
 
-import { useLayoutEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { rewrite, searchWith } from "../ask/rewrite.ts";
 import { text, time, within } from "../ask/sql.ts";
-import { LoadStatus, marked as markedLoad, useLoad } from "../parts/load.tsx";
+import { type Load, LoadStatus, marked as markedLoad, useLoad } from "../parts/load.tsx";
 import { type Column, Table } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
 import { COLOURED, lineColour, type Style, TimePlot } from "../parts/timeplot.tsx";
-import { adjust, open, step as stepTo, usePlace } from "../place.ts";
+import { adjust, open, step as stepTo, usePlace, useRange } from "../place.ts";
 import { metricsRule } from "../rules/files.ts";
 import { LONGEST, printBox } from "../search/data.ts";
 import { Nothing } from "../search/nothing.tsx";
 import { keepResult } from "../search/result.ts";
+import { fieldOf } from "../search/text.ts";
 import { count, duration, type Range, stepOf } from "../time.ts";
 import { go, type Place, print } from "../url.ts";
-import { chartOf } from "./alert.ts";
+import { chartOf, windowOf } from "./alert.ts";
 import { keysOf } from "./colours.ts";
-import { type Exemplar, keyOf, mean, type Series, withoutGaps } from "./data.ts";
+import { type Exemplar, keyOf, overall, type Series, withoutGaps } from "./data.ts";
+import { stepMsOf, stepsNote, withFirstStep } from "./steps.ts";
 
 const EXEMPLARS = 60;
 /** Rows of a table before the reader asks for more. */
@@ -48,15 +50,26 @@ interface Props {
 }
 
 export function MetricsPlot(props: Props) {
-  const { query, range, step, style, utc, cursor, move, alert = 0, edit, colours, report } = props;
+  const { query, range: filled, step, style, utc, cursor, move, alert = 0, edit, colours, report } = props;
   const place = usePlace();
   const [marked, mark] = useState(-1);
-  const every = step || `${Math.max(stepOf(range), Math.min(STEP_SECONDS_MIN, stepOf(range, STEPS_MIN)))}s`;
+  const every = step || `${Math.max(stepOf(filled), Math.min(STEP_SECONDS_MIN, stepOf(filled, STEPS_MIN)))}s`;
+  const stepMs = stepMsOf(every) ?? stepOf(filled) * 1000;
+  const asked = useRange();
+  const range = useMemo(() => withFirstStep(filled, asked, stepMs), [filled, stepMs]);
+  const isWindow = windowOf(query, every) !== undefined;
   const load = useLoad(
     (signal) => chartOf(query, range, every, alert, EXEMPLARS, signal),
     [query, range, every, alert],
   );
   const answer = load.data;
+  const totals = useLoad(
+    (signal) =>
+      load.state === "done" && answer?.series.length && !answer.buckets
+        ? overall(answer.outline?.withoutThresholds ?? query, answer.outline?.by ?? [], filled, signal)
+        : undefined,
+    [answer, load.state],
+  );
   useLayoutEffect(() => report?.(!answer || answer.buckets ? [] : keysOf(answer.series)), [answer]);
   if (edit && load.problem?.includes("parse error at")) return null;
   if (!answer) return <LoadStatus load={load} />;
@@ -71,6 +84,10 @@ export function MetricsPlot(props: Props) {
   const isTime = answer.outline?.isDuration;
   const show = (value: number) => (isTime ? duration(value * 1e9) : plain(value));
   const isStacked = style === "areas" && answer.outline?.isAdditive;
+  const isCount =
+    answer.outline?.isAdditive === true &&
+    /\b(count|histogram)_over_time\b/.test(query) &&
+    series.every(({ values }) => withoutGaps(values).every(Number.isInteger));
   const points = buckets
     ? []
     : apart(
@@ -82,6 +99,8 @@ export function MetricsPlot(props: Props) {
       <TimePlot
         label={`${query}: ${series.length} series over time. The table below lists them.`}
         times={times}
+        stepMs={stepMs}
+        drawnAt={isWindow ? "end" : "middle"}
         lines={series.slice(0, DRAWN)}
         points={isStacked ? [] : points}
         style={buckets ? "heat" : isStacked ? "areas" : "lines"}
@@ -108,10 +127,15 @@ export function MetricsPlot(props: Props) {
       {style === "areas" && !isStacked && !buckets && (
         <p class="chart-note quiet">Drawn as lines, because these values cannot be added up.</p>
       )}
+      {!isWindow && load.state === "done" && (
+        <p class="chart-note">{stepsNote(times, range, stepMs, Date.now(), utc)}</p>
+      )}
       {answer.note && <p class="chart-note quiet">{answer.note}</p>}
       {!buckets && (
         <SeriesTable
           series={series}
+          totals={totals}
+          isCount={isCount}
           alerted={times.indexOf(alert)}
           query={answer.search}
           show={show}
@@ -119,8 +143,9 @@ export function MetricsPlot(props: Props) {
           place={place}
         />
       )}
+      {totals.problem && <p class="notice bad">The values for the whole range failed to load: {totals.problem}</p>}
       <Take
-        statement={() => statement(query, range, every, times[0])}
+        statement={() => statement(query, range, stepMs, isCount, times[0])}
         rule={() => metricsRule(query, Math.max(0, ...series.map(({ values }) => largest(values))))}
         name="series"
       />
@@ -132,8 +157,12 @@ function largest(values: Float64Array): number {
   return withoutGaps(values).reduce((most, value) => Math.max(most, value), Number.NEGATIVE_INFINITY);
 }
 
-function statement(query: string, range: Range, every: string, first = range.from): string {
-  return `SELECT * FROM traceql_metrics(${text(query)}, ${within(range)}, ${text(every)})\nWHERE time >= ${time(first)} ORDER BY time`;
+export function statement(query: string, range: Range, stepMs: number, isCount: boolean, first = range.from): string {
+  const step = `INTERVAL '${stepMs / 1000} seconds'`;
+  const columns = isCount ? "* REPLACE (CAST(round(value) AS BIGINT) AS value)" : "*";
+  return `SELECT ${columns}, time - ${step} AS step_start, time AS step_end
+FROM traceql_metrics(${text(query)}, ${within(range)}, ${step})
+WHERE time >= ${time(first)} ORDER BY time`;
 }
 
 /** Exemplars that do not lie on each other. Those of the largest series come first. */
@@ -156,6 +185,9 @@ type Line = Series & { colour: number };
 
 interface TableProps {
   series: Line[];
+  /** The server's value of each series over the whole range. The steps' values of a quantile or a ratio do not give it. */
+  totals: Load<Map<string, number>>;
+  isCount: boolean;
   /** The step that ends at the alert, or -1. */
   alerted: number;
   query: string;
@@ -164,11 +196,11 @@ interface TableProps {
   place: Place;
 }
 
-function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) {
-  const figure = (key: string, name: string, of: (values: Float64Array) => number): Column<Line> => {
-    const value = ({ values }: Line) => {
-      const figure = withoutGaps(values).length > 0 ? of(values) : Number.NaN;
-      return Number.isNaN(figure) ? null : figure;
+function SeriesTable({ series, totals, isCount, alerted, query, show, mark, place }: TableProps) {
+  const figure = (key: string, name: string, of: (line: Line) => number | undefined): Column<Line> => {
+    const value = (line: Line) => {
+      const figure = of(line);
+      return figure !== undefined && Number.isFinite(figure) ? figure : null;
     };
     return { key, name, isNumber: true, value, cell: (line) => (value(line) === null ? "–" : show(value(line) ?? 0)) };
   };
@@ -185,10 +217,12 @@ function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) 
         </a>
       ),
     },
-    ...(alerted >= 0 ? [figure("alert", "At alert", (values) => values[alerted])] : []),
-    figure("last", "Last", (values) => withoutGaps(values).at(-1) ?? Number.NaN),
-    figure("mean", "Mean", mean),
-    figure("largest", "Max", largest),
+    ...(alerted >= 0 ? [figure("alert", "At alert", ({ values }) => values[alerted])] : []),
+    figure("last", "Last", ({ values }) => withoutGaps(values).at(-1)),
+    figure("overall", isCount ? "Total in range" : "Whole range", (line) =>
+      totals.state === "done" ? totals.data?.get(keyOf(line)) : undefined,
+    ),
+    figure("largest", "Max", ({ values }) => largest(values)),
   ];
   return (
     <Table
@@ -196,7 +230,6 @@ function SeriesTable({ series, alerted, query, show, mark, place }: TableProps) 
       columns={columns}
       rows={series}
       keyOf={keyOf}
-      order="-mean"
       shown={SHOWN}
       near={(one) => mark(one ? (rank.get(one) ?? -1) : -1)}
     />
@@ -216,9 +249,15 @@ export function OverTime({ query, range, utc }: { query: string; range: Range; u
   const { by = "resource.service.name" } = place.params;
   const [cursor, move] = useState<number | null>(null);
   const [measure, , pipeline] = MEASURES.find(([key]) => key === place.params.measure) ?? MEASURES[0];
+  const fields = /^[\w.:, -]+$/.test(by)
+    ? by
+        .split(",")
+        .map((key) => fieldOf(key.trim()))
+        .join(", ")
+    : by;
   const load = useLoad(
-    (signal) => rewrite(query, { function: `${pipeline} by (${by})` }, signal),
-    [query, pipeline, by],
+    (signal) => rewrite(query, { function: `${pipeline} by (${fields})` }, signal),
+    [query, pipeline, fields],
   );
   const metrics = load.state === "done" ? load.data?.query : undefined;
   return (

@@ -30,9 +30,13 @@ interface Props {
   active?: number;
   /** Pixels of the visible part. */
   height: number;
+  /** The column by which the rows are sorted. */
+  order?: { column: number; isDescending: boolean };
+  /** Makes the headings buttons. */
+  sort?: (column: number) => void;
 }
 
-export function Grid({ label, columns, rows, cell, kind, active = -1, height }: Props) {
+export function Grid({ label, columns, rows, cell, kind, active = -1, height, order, sort }: Props) {
   const scroller = useRef<HTMLDivElement>(null);
   const [[top, left, width], setView] = useState([0, 0, 1200]);
   const [widths, resize] = useWidths();
@@ -87,11 +91,19 @@ export function Grid({ label, columns, rows, cell, kind, active = -1, height }: 
             <span
               key={at}
               role="columnheader"
+              aria-sort={order?.column === at ? (order.isDescending ? "descending" : "ascending") : undefined}
               aria-colindex={at + 1}
               class={columns[at].isNumber ? "num" : ""}
               style={box(at)}
             >
-              {columns[at].name}
+              {sort ? (
+                <button type="button" title="Click to sort" onClick={() => sort(at)}>
+                  {columns[at].name}
+                  {order?.column === at && <span aria-hidden="true">{order.isDescending ? " ↓" : " ↑"}</span>}
+                </button>
+              ) : (
+                columns[at].name
+              )}
               <Sizer resize={(width) => resize(columns[at].name, width)} />
             </span>
           ))}

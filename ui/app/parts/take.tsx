@@ -6,10 +6,11 @@ import { loadMore } from "../later.tsx";
 import { linkHere } from "../place.ts";
 import { writeClipboard } from "./clipboard.ts";
 
+/** The label, format and file extension. Arrow is a stream, whereas `.arrow` would mean its file format. */
 const FILES = [
-  ["CSV", "csv"],
-  ["Parquet", "parquet"],
-  ["Arrow", "arrow"],
+  ["CSV", "csv", "csv"],
+  ["Parquet", "parquet", "parquet"],
+  ["Arrow", "arrow", "arrows"],
 ] as const;
 
 interface Props {
@@ -26,10 +27,10 @@ interface Props {
 export function Take({ statement, rule, markdown, name = "spans" }: Props) {
   const [said, say] = useState("");
   const ways: [string, () => string | Promise<string>][] = [
-    ["SQL", () => statement(false)],
-    ["curl", async () => (await loadMore()).sqlCommand(await statement(false))],
+    ["SQL", () => statement(true)],
+    ["curl", async () => (await loadMore()).sqlCommand(await statement(true))],
     ["Markdown", markdown ?? (async () => (await loadMore()).markdown(await statement(false)))],
-    ["notebook cell", async () => (await loadMore()).notebookCell(await statement(false))],
+    ["notebook cell", async () => (await loadMore()).notebookCell(await statement(true))],
   ];
   if (rule) ways.push(["rule", rule]);
   const copy = async (what: string, text: () => string | Promise<string>) => {
@@ -40,9 +41,9 @@ export function Take({ statement, rule, markdown, name = "spans" }: Props) {
       say(`Not copied: ${error instanceof DOMException ? "the browser denied clipboard access" : problemText(error)}`);
     }
   };
-  const save = async (format: (typeof FILES)[number][1]) => {
+  const save = async (format: (typeof FILES)[number][1], extension: string) => {
     try {
-      await (await loadMore()).download(await statement(true), format, `${name}.${format}`);
+      await (await loadMore()).download(await statement(true), format, `${name}.${extension}`);
       say("");
     } catch (error) {
       say(problemText(error));
@@ -68,8 +69,8 @@ export function Take({ statement, rule, markdown, name = "spans" }: Props) {
         </button>
       ))}
       <span class="quiet">Export</span>
-      {FILES.map(([name, format]) => (
-        <button key={name} class="link" type="button" onClick={() => save(format)}>
+      {FILES.map(([name, format, extension]) => (
+        <button key={name} class="link" type="button" onClick={() => save(format, extension)}>
           {name}
         </button>
       ))}

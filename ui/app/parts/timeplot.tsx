@@ -2,7 +2,7 @@
 // zooms, with Shift it selects. The table of the series has the same data for those who cannot see it.
 
 import { useState } from "preact/hooks";
-import { clock, markText, type Range, timeMarks } from "../time.ts";
+import { clock, markText, period, type Range, timeMarks } from "../time.ts";
 import { colours } from "../trace/theme.ts";
 import { pointerOn, useCanvas, useDrawing } from "./canvas.ts";
 
@@ -16,6 +16,8 @@ const NEAR = 8;
 export const COLOURED = 7;
 const TOLD = 7;
 const AXIS_LETTERS = 7;
+/** Times that are more steps apart have a gap between them. Months, and days at a change of the clock, vary in length. */
+const JOINED_STEPS_MAX = 1.5;
 
 export type Style = "lines" | "areas" | "heat";
 
@@ -39,6 +41,10 @@ interface Props {
   label: string;
   /** Unix milliseconds, ascending. */
   times: number[];
+  /** The distance between neighbouring times. No line crosses a step without a value. */
+  stepMs: number;
+  /** A time is the end of the step that its value covers. The value is drawn in the `middle` of that step, or at its `end`. */
+  drawnAt?: "middle" | "end";
   lines: PlotLine[];
   points?: PlotPoint[];
   /** Releases and alerts, drawn as labelled vertical lines. */
@@ -98,6 +104,28 @@ function stacked(lines: PlotLine[]): Float64Array[] {
   return lines.map(({ values }) => {
     below = below.map((sum, at) => sum + (values[at] || 0));
     return below;
+  });
+}
+
+/** Splits the places that have a value into runs without a gap. */
+export function runsOf(times: number[], values: Float64Array, stepMs: number): number[][] {
+  const runs: number[][] = [];
+  times.forEach((time, at) => {
+    if (!Number.isFinite(values[at])) return;
+    const isJoined = Number.isFinite(values[at - 1]) && time - times[at - 1] <= JOINED_STEPS_MAX * stepMs;
+    if (isJoined) runs[runs.length - 1].push(at);
+    else runs.push([at]);
+  });
+  return runs;
+}
+
+/** The time at which each value is drawn. Of a step that reaches beyond the range, only the visible part counts. */
+export function positionsOf({ times, stepMs, drawnAt, range }: Pick<Props, "times" | "stepMs" | "drawnAt" | "range">) {
+  if (drawnAt !== "middle") return times;
+  return times.map((end) => {
+    const from = Math.max(range.from, end - stepMs);
+    const to = Math.min(range.to, end);
+    return from < to ? (from + to) / 2 : end - stepMs / 2;
   });
 }
 
@@ -170,7 +198,8 @@ export function TimePlot(props: Props) {
     setNear(pointAt(place));
     move(place[0] >= LEFT && place[0] <= width - RIGHT ? timeAt(place[0]) : null);
   };
-  const place = cursor === null ? -1 : nearestTime(times, cursor);
+  const positions = positionsOf(props);
+  const place = cursor === null ? -1 : nearestTime(positions, cursor);
   return (
     <div class="timeplot">
       <canvas
@@ -209,10 +238,14 @@ export function TimePlot(props: Props) {
         ))}
       {place >= 0 && !dragged && (
         <Tip
-          x={scale.x(times[place])}
+          x={scale.x(positions[place])}
           width={width}
           height={height}
-          time={pointTime(times, place, utc)}
+          time={
+            props.drawnAt
+              ? period({ from: times[place] - props.stepMs, to: times[place] }, utc)
+              : pointTime(times, place, utc)
+          }
           lines={lines}
           place={place}
           show={props.style === "heat" ? (value) => value.toLocaleString("en-US") : show}
@@ -275,10 +308,12 @@ function paint(
   context: CanvasRenderingContext2D,
   width: number,
   scale: Scale,
-  { times, lines, points = [], style, buckets, show, range, utc, cursor, marked, height = 240 }: Props,
+  props: Props,
   dragged: { from: number; to: number; isSelection: boolean } | null,
   near: number,
 ) {
+  const { times, stepMs, lines, points = [], style, buckets, show, range, utc, cursor, marked, height = 240 } = props;
+  const positions = positionsOf(props);
   const palette = colours();
   const { quiet } = palette;
   const [right, bottom] = [width - RIGHT, height - BOTTOM];
@@ -301,9 +336,20 @@ function paint(
   context.clip();
   const colourOf = (rank: number) => palette.services[lines[rank].colour ?? rank] ?? palette.other;
   const isFaint = (rank: number) => marked >= 0 && marked !== rank;
+  const xOf = (at: number) => scale.x(positions[at]);
+  /** Fills the area between two lines. Each run is a pixel wider at both ends, so that a single value is visible. */
+  const fillBetween = (top: Float64Array, base?: Float64Array) => {
+    context.beginPath();
+    for (const run of runsOf(times, top, stepMs)) {
+      const outline = [[run[0], -1], ...run.map((at) => [at, 0]), [run[run.length - 1], 1]];
+      context.moveTo(xOf(run[0]) - 1, scale.y(top[run[0]]));
+      for (const [at, shift] of outline) context.lineTo(xOf(at) + shift, scale.y(top[at]));
+      for (const [at, shift] of outline.reverse()) context.lineTo(xOf(at) + shift, scale.y(base?.[at] || 0));
+    }
+    context.fill();
+  };
   if (style === "heat" && buckets) {
     const most = Math.log(Math.max(1, ...lines.flatMap(({ values }) => Math.max(0, ...values))) + 1);
-    const wide = times.length > 1 ? times[1] - times[0] : range.to - range.from;
     lines.forEach(({ values }, at) => {
       const [top, end] = [scale.y(buckets[at]), scale.y(buckets[at] / 2)];
       values.forEach((value, place) => {
@@ -311,7 +357,7 @@ function paint(
         context.globalAlpha = 0.12 + (0.88 * Math.log(value + 1)) / most;
         context.fillStyle = palette.accent;
         // A sample stands at the end of its interval.
-        const left = scale.x(times[place] - wide);
+        const left = scale.x(times[place] - stepMs);
         context.fillRect(left, top, Math.max(1, scale.x(times[place]) - left - 0.5), Math.max(1, end - top - 0.5));
       });
     });
@@ -321,12 +367,7 @@ function paint(
     for (let rank = lines.length - 1; rank >= 0; rank--) {
       context.globalAlpha = isFaint(rank) ? 0.12 : 0.72;
       context.fillStyle = colourOf(rank);
-      context.beginPath();
-      for (let at = 0; at < times.length; at++) context.lineTo(scale.x(times[at]), scale.y(sums[rank][at]));
-      for (let at = times.length - 1; at >= 0; at--) {
-        context.lineTo(scale.x(times[at]), scale.y(rank > 0 ? sums[rank - 1][at] : 0));
-      }
-      context.fill();
+      fillBetween(sums[rank], sums[rank - 1]);
     }
     context.globalAlpha = 1;
   } else {
@@ -338,29 +379,20 @@ function paint(
       if (low && high) {
         context.fillStyle = colourOf(rank);
         context.globalAlpha *= 0.18;
-        context.beginPath();
-        for (let at = 0; at < times.length; at++) context.lineTo(scale.x(times[at]), scale.y(high[at] || 0));
-        for (let at = times.length - 1; at >= 0; at--) context.lineTo(scale.x(times[at]), scale.y(low[at] || 0));
-        context.fill();
+        fillBetween(high, low);
         context.globalAlpha = isFaint(rank) ? 0.15 : 1;
       }
       context.strokeStyle = colourOf(rank);
       context.lineWidth = marked === rank ? 2.4 : 1.6;
       context.beginPath();
-      let isOpen = false;
-      times.forEach((time, at) => {
-        const value = values[at];
-        if (Number.isNaN(value)) {
-          isOpen = false;
-          return;
-        }
-        const [x, y] = [scale.x(time), scale.y(value)];
-        if (isOpen) context.lineTo(x, y);
-        else context.moveTo(x - 0.5, y);
+      for (const run of runsOf(times, values, stepMs)) {
+        const x = xOf(run[0]);
+        const y = scale.y(values[run[0]]);
+        context.moveTo(x, y);
         // A value between two gaps is a point.
-        if (!isOpen && (at + 1 >= times.length || Number.isNaN(values[at + 1]))) context.arc(x, y, 1.2, 0, 2 * Math.PI);
-        isOpen = true;
-      });
+        if (run.length === 1) context.arc(x, y, 1.6, 0, 2 * Math.PI);
+        for (const at of run.slice(1)) context.lineTo(xOf(at), scale.y(values[at]));
+      }
       context.stroke();
     }
     context.globalAlpha = 1;
@@ -386,9 +418,9 @@ function paint(
     context.globalAlpha = 1;
   }
   if (cursor !== null && !dragged) {
-    const time = nearestTime(times, cursor);
+    const time = nearestTime(positions, cursor);
     context.fillStyle = quiet;
-    if (time >= 0) context.fillRect(Math.round(scale.x(times[time])), TOP, 1, bottom - TOP);
+    if (time >= 0) context.fillRect(Math.round(xOf(time)), TOP, 1, bottom - TOP);
   }
   context.restore();
 }

@@ -25,7 +25,7 @@ const PRESETS: [string, string][] = [
 const SUGGESTIONS_MAX = 1000;
 
 export function Breakdown({ source, service, releases }: { source: Source; service: string; releases: Release[] }) {
-  const { by = "name" } = usePlace().params;
+  const by = (usePlace().params.by ?? "name").replace(/^\./, "");
   const isValid = isGroupable(by);
   const load = useLoad((signal) => (isValid ? breakdownOf(source, { service, by }, signal) : undefined), [source, by]);
   const data = load.data?.groups.scope.by === by ? load.data : undefined;
@@ -40,11 +40,14 @@ export function Breakdown({ source, service, releases }: { source: Source; servi
         <LoadStatus load={data || load.state !== "outdated" ? load : { ...load, state: "loading" }} />
       ) : (
         <p class="notice bad" role="alert">
-          Cannot group by "{by}". Enter a scoped attribute, such as span.http.route or resource.host.name.
+          Cannot group by "{by}". Enter a span or resource attribute, such as http.route or resource.host.name.
         </p>
       )}
       {data && (
         <>
+          {data.groups.rows.length === 1 && data.groups.rows[0].name === "" && (
+            <p class="notice">No request of this service has a value for {by}.</p>
+          )}
           {data.series.length > 0 && <Charts plan={data.plan} series={data.series} releases={releases} />}
           <GroupTable label="Breakdown, table" groups={data.groups} lines={data.series.map(({ name }) => name)} />
           <Take statement={() => servicesStatement(data.groups.plan)} name="requests" />
@@ -106,6 +109,8 @@ function Charts({
       <TimePlot
         label={`${title} over time. The table below has the totals.`}
         times={times}
+        stepMs={stepMs}
+        drawnAt="middle"
         lines={series.map((group) => ({
           name: group.name || NOT_SET,
           values: Float64Array.from(times, (_, at) => value(group, at)),

@@ -39,8 +39,11 @@ export interface Groups {
   isPart: boolean;
 }
 
+/** A key without a scope is looked up on the span and on its resource. Other scopes and intrinsics are not supported. */
 export function isGroupable(by: string): boolean {
-  return by === "name" || /^(span|resource)\../.test(by);
+  return !/^((event|link|instrumentation)\.|(span|trace|event|link):|((span|resource)\.|status|kind|duration)?$)/.test(
+    by,
+  );
 }
 
 export function scopedPlan({ plan, part }: Source, scope: Scope): Plan {
@@ -86,8 +89,8 @@ export async function breakdownOf(source: Source, scope: Scope, signal: AbortSig
 
 /** The condition for the spans of a group. */
 export function groupCondition({ service, by }: Scope, value: string): string {
-  const [scope, ...key] = by.split(".");
-  const field = attribute(scope, key.join("."));
+  const [, scope = "", key] = /^(?:(span|resource)\.)?(.*)$/s.exec(by) ?? [];
+  const field = attribute(scope, key);
   const has = (field: string) => (value === "" ? `(${field} = nil || ${field} = "")` : equalsUntyped(field, value));
   const fallback = FALLBACKS.get(by);
   const term = fallback ? `(${field} = ${quote(value)} || (${field} = nil && ${has(fallback)}))` : has(field);

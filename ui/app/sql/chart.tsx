@@ -8,7 +8,7 @@ import { axisText, COLOURED, lineColour, TimePlot, valueMarks } from "../parts/t
 import { count, type Range } from "../time.ts";
 import { colours } from "../trace/theme.ts";
 import type { Kind, Result } from "./result.ts";
-import { type Axes, columnsOfKind, cutNote, labelOf, linesOf, ROWS_MAX } from "./series.ts";
+import { type Axes, cutNote, labelColumns, labelOf, linesOf, ROWS_MAX, stepAmong } from "./series.ts";
 
 export type ChartKind = "line" | "bar" | "point";
 
@@ -42,6 +42,7 @@ function Note({ text }: { text: string }) {
 
 function Lines({ result, chart, utc }: { result: Result; chart: Chart; utc: boolean }) {
   const { times, lines, note } = useMemo(() => linesOf(result, chart), [result, chart.x, chart.y]);
+  const stepMs = useMemo(() => stepAmong(times), [times]);
   const [cursor, move] = useState<number | null>(null);
   const [marked, mark] = useState(-1);
   const [zoom, setZoom] = useState<{ result: Result; range: Range }>();
@@ -52,6 +53,7 @@ function Lines({ result, chart, utc }: { result: Result; chart: Chart; utc: bool
       <TimePlot
         label={`${result.names[chart.y]} over time, ${lines.length} lines with ${times.length} times. The table below has the same data.`}
         times={times}
+        stepMs={stepMs}
         lines={lines}
         style="lines"
         show={plain}
@@ -95,7 +97,7 @@ function Bars({ result, chart }: { result: Result; chart: Chart }) {
   const finite = values.map(Number).filter(Number.isFinite);
   const least = Math.min(0, ...finite);
   const extent = Math.max(0, ...finite) - least || 1;
-  const labels = columnsOfKind(result, "text");
+  const labels = labelColumns(result, chart.y);
   /** A negative bar ends where the positive ones begin. */
   const box = (value: number) => ({
     marginLeft: `${(100 * (Math.min(0, value) - least)) / extent}%`,

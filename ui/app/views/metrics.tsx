@@ -26,7 +26,7 @@ const STYLES: [Style, string][] = [
   ["areas", "Areas"],
 ];
 const QUERIES_MAX = 5;
-const STEPS = ["", "10s", "1m", "5m", "30m", "1h"];
+const STEPS = ["", "10s", "1m", "5m", "15m", "30m", "1h", "3h", "6h", "12h", "1d"];
 
 export function Metrics() {
   const place = usePlace();

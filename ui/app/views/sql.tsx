@@ -27,8 +27,10 @@ import { adjust, askAgain, open, usePlace, useRange } from "../place.ts";
 import { sqlRule } from "../rules/files.ts";
 import { sqlTokens } from "../search/tokens.ts";
 import { type Chart, ChartView, chartsOf } from "../sql/chart.tsx";
+import { rowsInOrder } from "../sql/order.ts";
 import { Result } from "../sql/result.ts";
-import { FIRST, withTimes } from "../sql/statement.ts";
+import { rolesOf } from "../sql/series.ts";
+import { FIRST, ignoresRange, withTimes } from "../sql/statement.ts";
 import { count, duration } from "../time.ts";
 import { change, go, print } from "../url.ts";
 
@@ -118,7 +120,7 @@ export function Sql() {
       JSON.stringify([wanted, ...history().filter((other) => other !== wanted)].slice(0, HISTORY)),
     );
     if (wanted === statement) askAgain();
-    else open(change(place, { q: wanted === FIRST ? "" : wanted, chart: "", x: "", y: "" }));
+    else open(change(place, { q: wanted === FIRST ? "" : wanted, chart: "", x: "", y: "", sort: "" }));
   };
   const explain = async () => {
     setPlan("Running EXPLAIN ANALYZE…");
@@ -181,6 +183,12 @@ export function Sql() {
               <pre>{plan}</pre>
             </section>
           )}
+          {answer && ignoresRange(statement) && (
+            <p class="notice">
+              The selected time range does not apply to this statement. To apply it, use $start and $end, as in{" "}
+              <code>{"WHERE start_time >= $start AND start_time < $end"}</code>.
+            </p>
+          )}
           {answer?.warning && (
             <p class="notice" role="status">
               {answer.warning}
@@ -236,7 +244,7 @@ function Found({ answer, isPartial }: { answer: Answer; isPartial: boolean }) {
   const place = usePlace();
   const { result, took, statement } = answer;
   const utc = place.params.tz === "utc";
-  const charts = chartsOf(result.kinds);
+  const charts = chartsOf(rolesOf(result));
   const wanted = place.params.chart ?? "";
   const chosen = charts.find(({ kind }) => kind === wanted) ?? (wanted === "none" ? undefined : charts[0]);
   const column = (name: string | undefined, or: number) => {
@@ -305,7 +313,7 @@ function columnsOf(result: Result): GridColumn[] {
   const rows = Array.from({ length: Math.min(result.length, SAMPLED) }, (_, row) => row);
   return result.names.map((name, at) => {
     const most = result.kinds[at] === "number" ? 40 : 60;
-    const longest = Math.max(name.length, ...rows.map((row) => Math.min(most, result.text(row, at)?.length ?? 4)));
+    const longest = Math.max(name.length + 1, ...rows.map((row) => Math.min(most, result.text(row, at)?.length ?? 4)));
     return {
       name,
       width: Math.round(Math.max(64, Math.min(420, 26 + longest * (result.kinds[at] === "text" ? LETTER : DIGIT)))),
@@ -320,6 +328,17 @@ function Rows({ result }: { result: Result }) {
   const place = usePlace();
   const [active, setActive] = useState(-1);
   const columns = useMemo(() => columnsOf(result), [result, Math.min(result.length, SAMPLED)]);
+  // As in ORDER BY, the URL counts columns from 1. A negative number sorts in descending order.
+  const sort = Number(place.params.sort);
+  const sorted = Math.abs(sort) - 1;
+  const order = sorted in result.names ? { column: sorted, isDescending: sort < 0 } : undefined;
+  const rows = useMemo(() => order && rowsInOrder(result, sorted, order.isDescending), [result, sort]);
+  const rowAt = (position: number) => rows?.[position] ?? position;
+  /** The third click on a heading restores the order of the statement. */
+  const sortBy = (column: number) => {
+    const first = (result.kinds[column] === "text" ? 1 : -1) * (column + 1);
+    adjust({ sort: sort === -first ? "" : String(sort === first ? -first : first) });
+  };
   const trace = result.names.findIndex((name) => /trace_id$/.test(name));
   const traceOf = (row: number) => {
     const id = trace < 0 ? null : result.text(row, trace);
@@ -332,11 +351,12 @@ function Rows({ result }: { result: Result }) {
     ArrowDown: () => step(1),
     ArrowUp: () => step(-1),
     Enter: () => {
-      const found = active >= 0 && traceOf(active);
+      const found = active >= 0 && traceOf(rowAt(active));
       if (found) open(found);
     },
   });
-  const cell = (row: number, column: number) => {
+  const cell = (position: number, column: number) => {
+    const row = rowAt(position);
     const text = result.text(row, column, place.params.tz === "utc");
     if (text === null) return <i class="quiet">null</i>;
     const link = column === trace && traceOf(row);
@@ -355,7 +375,17 @@ function Rows({ result }: { result: Result }) {
   };
   return (
     <section class="card rows-card" aria-label="Rows">
-      <Grid label="Query results" columns={columns} rows={result.length} cell={cell} active={active} height={560} />
+      <Grid
+        label="Query results"
+        columns={columns}
+        rows={result.length}
+        cell={cell}
+        active={active}
+        height={560}
+        order={order}
+        sort={sortBy}
+      />
+      {order && <p class="chart-note quiet">Sorts the loaded rows. Copies and exports keep the statement's order.</p>}
     </section>
   );
 }
