@@ -140,6 +140,54 @@ fn predicted_savings_are_within_15_percent_of_a_second_load() {
     findings.finish();
 }
 
+/// Returns the spans of a service, each with a `value` under `key`.
+fn with_values(
+    random: &mut Random,
+    service: &str,
+    key: &str,
+    value: fn(&mut Random) -> String,
+) -> ExportTraceServiceRequest {
+    let spans = (0..200).map(|_| {
+        let trace = (u128::from(random.bits()) << 64 | 1).to_be_bytes();
+        let attributes = vec![attribute(key, text(&value(random)))];
+        Span { attributes, ..otlp::span(trace, random.bits() | 1, 0, "op", START, 9) }
+    });
+    otlp::request(service, spans.collect())
+}
+
+#[test]
+fn large_values_are_charged_by_how_they_compress() {
+    const WORDS: [&str; 8] = ["the", "order", "was", "shipped", "to", "warehouse", "red", "price"];
+    let noise = |random: &mut Random| -> String {
+        (0..1_200).map(|_| char::from(b'0' + random.below(64) as u8)).collect()
+    };
+    let prose = |random: &mut Random| -> String {
+        (0..300).map(|_| WORDS[random.index(WORDS.len())]).collect::<Vec<_>>().join(" ")
+    };
+    let mut random = Random::new(seed("large_values_are_charged"));
+    let server = Server::start(nothing_is_cut());
+    let client = server.client();
+    let uploads = with_values(&mut random, "uploads", "body", noise);
+    send(client, "uploads", &uploads);
+    for key in ["prompt", "body"] {
+        let chat = with_values(&mut random, "chat", key, prose);
+        send(client, key, &uploads);
+        send(client, key, &chat);
+    }
+    client.run_indexing();
+    let alone = stored_bytes(&server, "uploads") as f64;
+    for (tenant, grouping, value) in [
+        ("prompt", "service", "uploads"),
+        ("prompt", "attribute", "span.body"),
+        ("body", "service", "uploads"),
+    ] {
+        let usage = sql(client, tenant, &format!("SELECT * FROM usage('{grouping}')"));
+        assert_eq!(usage[0]["value"], value, "{tenant}: {usage:?}");
+        let ratio = usage[0]["stored_bytes"].as_f64().unwrap() / alone;
+        assert!((0.85..1.15).contains(&ratio), "{tenant}: {alone} alone, but {usage:?}");
+    }
+}
+
 #[test]
 fn usage_and_trials_count_each_span_of_a_time_range_in_every_state() {
     let mut random = Random::new(seed("usage_and_trials_count_each_span"));

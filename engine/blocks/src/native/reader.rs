@@ -500,13 +500,23 @@ impl BlockReader {
         let leaves = self.leaves_of(&[column], events);
         let groups = self.footer.row_groups();
         let chunks = groups.flat_map(|chunks| leaves.iter().map(|&leaf| &chunks[leaf]));
-        let heap = &self.index.heap;
-        let own = heap.chunks.iter().filter(|((_, leaf), _)| leaves.contains(leaf));
-        let bytes = heap.compressed(own.map(|(_, used)| used.added_bytes).sum());
+        let bytes = self.heap_bytes_of_leaves(&leaves);
         chunks.fold(ColumnSize { bytes, rows: 0 }, |sum, chunk| {
             let rows = chunk.entries.saturating_sub(chunk.nulls.unwrap_or_default());
             sum.plus(ColumnSize { bytes: chunk.bytes, rows })
         })
+    }
+
+    /// Returns the part of [`column_size`](Self::column_size) that lies in the heap, at the heap's average
+    /// compression.
+    pub fn column_heap_bytes(&self, column: Column, events: &[EventColumn]) -> u64 {
+        self.heap_bytes_of_leaves(&self.leaves_of(&[column], events))
+    }
+
+    fn heap_bytes_of_leaves(&self, leaves: &[usize]) -> u64 {
+        let heap = &self.index.heap;
+        let own = heap.chunks.iter().filter(|((_, leaf), _)| leaves.contains(leaf));
+        heap.compressed(own.map(|(_, used)| used.added_bytes).sum())
     }
 
     /// Returns false if every span certainly has a start. A span without one lies before its trace.

@@ -1,10 +1,13 @@
 //! The values of some requests: which are distinct, how well they compress, and who has them. The sizes of
 //! columns and of the catalog follow from these.
 
+use std::io::{self, Write};
+
 use hashbrown::HashMap;
 use skein_base::error::{Error, Result};
 use skein_spans::{
     builder::SpanFields,
+    heap::belongs_in_heap,
     otlp::{
         decode::{DecodeError, Visitor, walk_request},
         wire::{AnyValue, Field as WireField, Fields, KeyValue, WireError, bytes_field_length},
@@ -18,6 +21,11 @@ use crate::Scope;
 
 /// The compression of a field is measured on at most this many bytes of its distinct values.
 const MEASURED_BYTES_MAX: usize = 256 << 10;
+/// The compression of a value of this size is measured by itself, because the values of a field may differ in it.
+const LONG_VALUE_BYTES: usize = 256;
+/// Long values are compressed like the heap of a block. Measuring one adds the headers of a zstd block.
+const LONG_VALUE_LEVEL: i32 = 3;
+const FLUSH_BYTES: usize = 6;
 /// The bytes that a zstd frame has in any case.
 const FRAME_BYTES: usize = 9;
 /// An index segment lists at most this many values of a field, and none that is longer.
@@ -43,7 +51,7 @@ pub(super) struct Field {
     entries: usize,
     /// The number of its distinct values.
     distinct: usize,
-    /// The beginning of its distinct values, one after another.
+    /// The beginning of its distinct short values, one after another.
     text: Vec<u8>,
     /// The compressed size of a byte of these.
     ratio: f64,
@@ -55,6 +63,8 @@ struct Distinct {
     field: usize,
     count: u32,
     bytes: usize,
+    /// Known once the profile is measured.
+    compressed_bytes: f64,
     is_indexed: bool,
 }
 
@@ -65,6 +75,8 @@ pub(super) struct Entry {
     value: u32,
     /// The size of the attribute in a request. Zero for the further elements of a list.
     pub(super) received_bytes: u32,
+    /// True if a block with a heap has the value, or its whole list, there.
+    pub(super) is_large: bool,
 }
 
 /// A span, or a distinct resource or scope.
@@ -104,6 +116,8 @@ pub(super) struct Profile {
     /// The number of spans of each trace.
     pub(super) traces: HashMap<[u8; 16], u32>,
     values: Vec<Distinct>,
+    /// The long ones among `values`, one after another.
+    long_text: Vec<u8>,
 }
 
 impl Profile {
@@ -127,15 +141,34 @@ impl Profile {
 
     /// Measures the compression of all fields, which [`weights`](Self::weights) needs. Errors: `Internal`.
     pub(super) fn measured(mut self) -> Result<Self> {
-        let failed =
-            |error: std::io::Error| Error::internal("compressing a sample").with_source(error);
+        let failed = |error: io::Error| Error::internal("compressing a sample").with_source(error);
         let mut compressor = zstd::bulk::Compressor::new(1).map_err(failed)?;
         for field in &mut self.fields {
             let text = std::mem::take(&mut field.text);
             let bytes = compressor.compress(&text).map_err(failed)?.len();
             field.ratio = bytes.saturating_sub(FRAME_BYTES) as f64 / text.len().max(1) as f64;
         }
+        for value in &mut self.values {
+            value.compressed_bytes = value.bytes as f64 * self.fields[value.field].ratio;
+        }
+        self.measure_long_values().map_err(failed)?;
         Ok(self)
+    }
+
+    /// A long value costs what it adds to a stream of all of them. So, as in the heap, repeated text is free.
+    fn measure_long_values(&mut self) -> io::Result<()> {
+        let text = std::mem::take(&mut self.long_text);
+        let mut left = &text[..];
+        let mut stream = zstd::stream::write::Encoder::new(Vec::new(), LONG_VALUE_LEVEL)?;
+        for value in self.values.iter_mut().filter(|value| value.bytes >= LONG_VALUE_BYTES) {
+            let (own, rest) = left.split_at(value.bytes);
+            left = rest;
+            stream.write_all(own)?;
+            stream.flush()?;
+            value.compressed_bytes = stream.get_ref().len().saturating_sub(FLUSH_BYTES) as f64;
+            stream.get_mut().clear();
+        }
+        Ok(())
     }
 
     /// Returns the position of the field of `entry`.
@@ -150,7 +183,7 @@ impl Profile {
         let value = &self.values[entry.value as usize];
         let field = &self.fields[value.field];
         let count = f64::from(value.count);
-        let text = value.bytes as f64 * field.ratio / count;
+        let text = value.compressed_bytes / count;
         // Values that rarely repeat are stored without a dictionary.
         let repeated = 1.0 - field.distinct as f64 / field.entries as f64;
         let bits = PRESENCE_BITS + repeated * (field.entries as f64 / count).log2();
@@ -215,9 +248,13 @@ impl Reader<'_> {
             AnyValue::Array(list) if !list.is_empty() => list,
             _ => return self.add_scalar(field, value, received_bytes),
         };
+        let first = self.profile.entries.len();
         let mut items = Fields::new(list);
         while let Some((_, item)) = items.next_field()? {
             self.add_scalar(field, item.bytes()?, std::mem::take(&mut received_bytes))?;
+        }
+        if belongs_in_heap(list) {
+            self.profile.entries[first..].iter_mut().for_each(|entry| entry.is_large = true);
         }
         Ok(())
     }
@@ -259,19 +296,30 @@ impl Reader<'_> {
     }
 
     fn add_entry(&mut self, at: usize, bytes: &[u8], is_indexed: bool, received_bytes: usize) {
-        let Profile { fields, entries, owners, values, .. } = &mut self.profile;
+        let Profile { fields, entries, owners, values, long_text, .. } = &mut self.profile;
         let field = &mut fields[at];
         let value = *self.values.entry(XxHash64::oneshot(at as u64, bytes)).or_insert_with(|| {
-            let room = MEASURED_BYTES_MAX - field.text.len();
-            field.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
+            if bytes.len() >= LONG_VALUE_BYTES {
+                long_text.extend_from_slice(bytes);
+            } else {
+                let room = MEASURED_BYTES_MAX - field.text.len();
+                field.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
+            }
             field.distinct += 1;
-            values.push(Distinct { field: at, count: 0, bytes: bytes.len(), is_indexed });
+            values.push(Distinct {
+                field: at,
+                count: 0,
+                bytes: bytes.len(),
+                compressed_bytes: 0.0,
+                is_indexed,
+            });
             values.len() as u32 - 1
         });
         field.entries += 1;
         values[value as usize].count += 1;
         let owner = owners.len() as u32 - 1;
-        entries.push(Entry { owner, value, received_bytes: received_bytes as u32 });
+        let is_large = belongs_in_heap(bytes);
+        entries.push(Entry { owner, value, received_bytes: received_bytes as u32, is_large });
     }
 
     /// Adds an event or a link. `number` is the field with its name or its trace id.

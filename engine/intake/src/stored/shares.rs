@@ -3,6 +3,9 @@
 //! A block tells the size of each column. The entries of a column share it by their
 //! [weights](super::profile::Weights), and share the structures of the catalog in the same way. What belongs
 //! to no value, such as ids and times, is divided evenly among the spans or the traces.
+//!
+//! The heap is compressed as a whole, so a block does not tell the part of each column. The columns share it by
+//! the weights of their large values.
 
 use hashbrown::HashMap;
 use skein_blocks::open_block::OpenBlock;
@@ -37,6 +40,14 @@ pub(super) struct Shares {
     pub(super) per_trace: f64,
 }
 
+/// The bytes of some columns.
+#[derive(Debug, Clone, Copy, Default)]
+struct Size {
+    all: f64,
+    /// The part of `all` that large values take.
+    large: f64,
+}
+
 /// The columns whose size some fields share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Columns<'a> {
@@ -69,7 +80,7 @@ impl<'a> Columns<'a> {
         }
     }
 
-    fn bytes_in(self, block: &OpenBlock) -> f64 {
+    fn size_in(self, block: &OpenBlock) -> Size {
         let schema = block.schema();
         let columns: Vec<Column> = match self {
             Self::Own(key) => {
@@ -88,7 +99,14 @@ impl<'a> Columns<'a> {
             Self::Shared => Vec::new(),
         };
         let events = schema.event_columns();
-        columns.into_iter().map(|column| block.column_size(column, &events).bytes as f64).sum()
+        let mut size = Size::default();
+        for column in columns {
+            size.all += block.column_size(column, &events).bytes as f64;
+            if let OpenBlock::Native(native) = block {
+                size.large += native.column_heap_bytes(column, &events) as f64;
+            }
+        }
+        size
     }
 }
 
@@ -104,20 +122,25 @@ impl Shares {
         let spans = profile.spans.len() as f64;
         let traces = profile.traces.len() as f64;
         let weights: Vec<_> = profile.entries.iter().map(|entry| profile.weights(entry)).collect();
-        let mut of_fields = vec![0.0_f64; profile.fields.len()];
+        let mut of_fields = vec![Size::default(); profile.fields.len()];
         for (entry, own) in profile.entries.iter().zip(&weights) {
-            of_fields[profile.field_of(entry)] += own.data;
+            let size = &mut of_fields[profile.field_of(entry)];
+            size.all += own.data;
+            size.large += if entry.is_large { own.data } else { 0.0 };
         }
         let columns: Vec<Columns<'_>> =
             profile.fields.iter().map(|field| Columns::of(field, slice)).collect();
-        let mut estimates: HashMap<Columns<'_>, f64> = HashMap::new();
-        estimates.insert(Columns::Spans, spans * SPAN_BYTES);
-        estimates.insert(Columns::Traces, traces * TRACE_BYTES);
-        for (&own, bytes) in columns.iter().zip(of_fields) {
-            *estimates.entry(own).or_default() += bytes;
+        let mut estimates: HashMap<Columns<'_>, Size> = HashMap::new();
+        estimates.insert(Columns::Spans, Size { all: spans * SPAN_BYTES, large: 0.0 });
+        estimates.insert(Columns::Traces, Size { all: traces * TRACE_BYTES, large: 0.0 });
+        for (&own, size) in columns.iter().zip(of_fields) {
+            let sum = estimates.entry(own).or_default();
+            sum.all += size.all;
+            sum.large += size.large;
         }
         let stored = stored_bytes(&estimates, slice);
-        let factors: Vec<f64> = columns.iter().map(|own| stored[own] / estimates[own]).collect();
+        let factors: Vec<f64> =
+            columns.iter().map(|own| stored[own] / estimates[own].all).collect();
 
         let footprint = &slice.footprint;
         let postings: f64 = weights.iter().map(|own| own.postings).sum();
@@ -141,19 +164,32 @@ impl Shares {
 /// Divides the data files of `slice` among the columns that have `estimates`, and adds the size of the
 /// resources and scopes.
 fn stored_bytes<'a>(
-    estimates: &HashMap<Columns<'a>, f64>,
+    estimates: &HashMap<Columns<'a>, Size>,
     slice: &Slice,
 ) -> HashMap<Columns<'a>, f64> {
     let native = slice.source.block().filter(|block| block.meta().tempo.is_none());
     let in_columns = estimates.iter().filter(|(columns, _)| **columns != Columns::Shared);
-    let mut sizes: HashMap<Columns<'a>, f64> = in_columns
-        .map(|(&columns, &estimate)| (columns, native.map_or(estimate, |it| columns.bytes_in(it))))
-        .collect();
+    let mut sizes: HashMap<Columns<'a>, f64> = HashMap::new();
+    let mut heap_bytes = 0.0;
+    let mut heap_weights: Vec<(Columns<'a>, f64)> = Vec::new();
+    for (&columns, estimate) in in_columns {
+        let mut size = native.map_or(*estimate, |block| columns.size_in(block));
+        if size.large > 0.0 && estimate.large > 0.0 {
+            heap_bytes += size.large;
+            heap_weights.push((columns, estimate.large));
+            size.all -= size.large;
+        }
+        sizes.insert(columns, size.all);
+    }
+    let heap_weight: f64 = heap_weights.iter().map(|(_, weight)| weight).sum();
+    for (columns, weight) in heap_weights {
+        *sizes.entry(columns).or_default() += heap_bytes * weight / heap_weight;
+    }
     let all: f64 = sizes.values().sum();
     sizes.values_mut().for_each(|bytes| *bytes *= slice.footprint.data / all.max(1.0));
     // Each block stores a resource once, however many spans have it.
     let blocks = slice.footprint.data / slice.source.data_bytes().max(1) as f64;
-    let shared = blocks * estimates.get(&Columns::Shared).copied().unwrap_or(0.0);
+    let shared = blocks * estimates.get(&Columns::Shared).map_or(0.0, |size| size.all);
     sizes.insert(Columns::Shared, shared.min(slice.footprint.block_indexes));
     sizes
 }
