@@ -262,7 +262,14 @@ impl Distributor {
     /// Stores log records, and returns when they are durable. They never wait for room, and take none that
     /// spans may need. Errors: those of [`push`](Self::push).
     pub async fn push_logs(&self, tenant: &TenantId, events: LoggedEvents) -> Result<()> {
-        let LoggedEvents { encoded, records, without_span, not_sampled, below_severity } = events;
+        let LoggedEvents {
+            encoded,
+            records,
+            without_span,
+            not_sampled,
+            below_severity,
+            map_changes,
+        } = events;
         if !encoded.is_empty() {
             let (payload, limits) = (Payload::of_logs(&encoded), self.limits.ingestion(tenant));
             drop(encoded);
@@ -279,6 +286,7 @@ impl Distributor {
                 return Err(rate_limited(tenant, &limits, bytes));
             }
             self.store(tenant, payload, SpanMetrics::Skip, room).await?;
+            self.metrics.rules.count(tenant, &map_changes);
             self.metrics.rules.count(tenant, &changes);
         }
         self.metrics.log_records_received(tenant).inc_by(records);

@@ -7,7 +7,10 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_intake::rules::{Action, Counts, Outcome, Rules};
-use skein_spans::{otlp::decode::DecodeError, payload::Payload};
+use skein_spans::{
+    otlp::{decode::DecodeError, wire::WireError},
+    payload::Payload,
+};
 
 use crate::{metrics::tenant_labels, receivers::body};
 
@@ -19,6 +22,22 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
+    /// Returns the changes of `rules` before they are applied.
+    pub(crate) fn none(rules: Rules) -> Self {
+        let counts = rules.iter().map(|_| Counts::default()).collect();
+        Self { rules, counts }
+    }
+
+    /// Returns a `LogRecord` as the rules leave its maps, or None if it stays as it is. Errors: it is malformed.
+    pub(crate) fn apply_to_log_maps(
+        &mut self,
+        record: &[u8],
+    ) -> Result<Option<Vec<u8>>, WireError> {
+        let Outcome { request, counts, .. } = self.rules.apply_to_log_maps(record)?;
+        self.counts.iter_mut().zip(counts).for_each(|(sum, own)| sum.values += own.values);
+        Ok(request)
+    }
+
     /// Returns the number of spans that were dropped.
     pub(crate) fn dropped_spans(&self) -> u64 {
         let all = self.rules.iter().zip(&self.counts);

@@ -133,7 +133,7 @@ impl Pipeline {
 
     /// Ingests a request of log records. One that is refused for lack of memory is not sent again.
     pub(crate) async fn push_logs(&mut self, request: &[u8]) -> Result<()> {
-        let payload = || Ok(Payload::of_logs(&logs::convert(request, 0)?.encoded));
+        let payload = || Ok(Payload::of_logs(&logs::convert(request, 0, None)?.encoded));
         match self.ingest(payload).await {
             Err(error) if error.kind() == ErrorKind::Exhausted => self.refused_requests += 1,
             other => drop(other?),

@@ -6,6 +6,7 @@ mod values;
 use std::collections::BTreeMap;
 
 use skein_base::error::{Error, Result};
+use skein_intake::rules::Rules;
 use skein_spans::{
     TraceId,
     event::key_value,
@@ -14,6 +15,8 @@ use skein_spans::{
         AnyValue, Fields, KeyValue, WireError, key_values, write_bytes_field, write_varint,
     },
 };
+
+use crate::rules::Changes;
 
 /// The names of the severities. Each has four numbers, from 1 on.
 const SEVERITIES: [&[&str]; 6] = [
@@ -28,7 +31,7 @@ const SAMPLED_FLAG: u32 = 1;
 const EVENT_NAME: &[u8] = b"event.name";
 
 /// The result of a conversion.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct LoggedEvents {
     /// The [encoded](skein_spans::logs::LogRecords::encode) records that are kept.
     pub encoded: Vec<u8>,
@@ -40,6 +43,8 @@ pub struct LoggedEvents {
     pub not_sampled: u64,
     /// The records that are not severe enough.
     pub below_severity: u64,
+    /// What ingestion rules have changed in maps, before these became JSON.
+    pub(crate) map_changes: Changes,
 }
 
 /// Returns the lowest number of the severity with this name, in any case.
@@ -48,9 +53,11 @@ pub fn severity_of(name: &[u8]) -> Option<i32> {
     SEVERITIES.iter().position(is_it).map(|at| at as i32 * 4 + 1)
 }
 
-/// Converts a protobuf `ExportLogsServiceRequest`. Errors: `Invalid` if it is malformed.
-pub fn convert(request: &[u8], severity_min: i32) -> Result<LoggedEvents> {
-    let mut events = LoggedEvents::default();
+/// Converts a protobuf `ExportLogsServiceRequest`. Maps become JSON, so `rules` are applied to their entries
+/// first. Errors: `Invalid` if it is malformed.
+pub fn convert(request: &[u8], severity_min: i32, rules: Option<Rules>) -> Result<LoggedEvents> {
+    let map_changes = Changes::none(rules.unwrap_or_default());
+    let mut events = LoggedEvents { map_changes, ..LoggedEvents::default() };
     let converted = each_message(request, 1, &mut |resource_logs| {
         let mut sets_flags = false;
         each_message(resource_logs, 1, &mut |resource| {
@@ -110,7 +117,11 @@ impl LoggedEvents {
                 self.not_sampled += 1;
             } else if record.is_kept(severity_min) {
                 let number = at_same_time.entry((key, record.time_unix_nano)).or_default();
-                by_span.entry(key).or_default().push(record.event(*number)?);
+                let event = match self.map_changes.apply_to_log_maps(message)? {
+                    Some(changed) => Record::parse(&changed)?.event(*number)?,
+                    None => record.event(*number)?,
+                };
+                by_span.entry(key).or_default().push(event);
                 *number += 1;
             } else {
                 self.below_severity += 1;

@@ -191,7 +191,7 @@ impl Receiver {
         let events = body::decode(request.len(), move || {
             // The conversion reports a malformed request.
             let kept = rules.without_dropped_resources(&request).ok().flatten();
-            logs::convert(kept.as_deref().unwrap_or(&request), severity_min)
+            logs::convert(kept.as_deref().unwrap_or(&request), severity_min, Some(rules))
         });
         let events = events.await?;
         self.reporter(headers, Protocol::of(headers)).log_filtered(&events);

@@ -23,6 +23,11 @@ impl HashKey {
                 "the key names an environment variable, which needs -config.expand-env=true",
             ));
         }
+        if key.is_empty() {
+            return Err(Error::invalid(
+                "the key is empty; if it names an environment variable, set that variable",
+            ));
+        }
         if key.len() < KEY_BYTES_MIN {
             return Err(Error::invalid(format!(
                 "the key must have at least {KEY_BYTES_MIN} characters; `openssl rand -base64 24` creates one"

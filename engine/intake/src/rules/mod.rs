@@ -26,7 +26,7 @@ mod tests;
 use std::sync::Arc;
 
 use skein_base::error::{Error, Result};
-use skein_spans::otlp::decode::DecodeError;
+use skein_spans::otlp::{decode::DecodeError, wire::WireError};
 
 pub use self::{
     detectors::Detector,
@@ -120,6 +120,16 @@ impl Rules {
     pub fn apply_to_log_records(&self, encoded: &[u8]) -> Result<Outcome, DecodeError> {
         let matches = filter::Matches::Same(self.set(|rule| rule.action() != Action::DropSpan));
         Ok(Rewriter::new(self, matches, 0).request(encoded)?)
+    }
+
+    /// Applies the rules that name attributes to the entries of the maps in an encoded `LogRecord`. These maps
+    /// are stored as JSON text, in which [`apply_to_log_records`](Self::apply_to_log_records) sees no keys.
+    /// Errors: the record is malformed.
+    pub fn apply_to_log_maps(&self, record: &[u8]) -> Result<Outcome, WireError> {
+        if !self.iter().any(Rule::has_keys) {
+            return Ok(Outcome::default());
+        }
+        Rewriter::new(self, filter::Matches::Same(0), 0).log_record_maps(record)
     }
 
     /// Removes the resources from an encoded `ExportLogsServiceRequest` whose spans are all dropped.

@@ -17,7 +17,7 @@ use skein_spans::{
 
 use super::{
     Action, Counts, Example, Outcome, Rule, RuleSet, Rules,
-    detectors::{Clues, NUMBER_MIN},
+    detectors::{Clues, NUMBER_MIN, names_secret},
     edits::{Edits, Entry, entries},
     example::bytes_in,
     filter::Matches,
@@ -95,6 +95,7 @@ struct Kinds {
     redact: RuleSet,
     redact_everywhere: RuleSet,
     with_pattern: RuleSet,
+    with_keys: RuleSet,
     /// The rules that change values, but only in the spans that match a filter.
     selective: RuleSet,
 }
@@ -104,7 +105,7 @@ struct Kinds {
 struct KeyFacts {
     /// The rules that apply to its value.
     rules: RuleSet,
-    /// True if the key itself may have a secret.
+    /// True if the key itself may have a secret, or says that its value is one.
     is_suspect: bool,
 }
 
@@ -114,6 +115,24 @@ enum Treatment {
     /// The rule at this position hashes it.
     Hash(usize),
     Redact(RuleSet),
+}
+
+/// The place of a text in an attribute. Only a value is judged by its key.
+#[derive(Clone, Copy)]
+enum Role {
+    Key,
+    Value,
+}
+
+/// The way from an attribute to the current entry of a map in its value.
+struct MapPath {
+    scope: Scope,
+    /// The rules that name keys, and apply to the owner of the attribute.
+    rules: RuleSet,
+    /// The keys, joined by dots. Empty outside of maps.
+    text: Vec<u8>,
+    /// The position in `text` of each key of a map.
+    starts: Vec<usize>,
 }
 
 /// The spans that get one copy of their resource and scope: those whose rules among `deciding` are `chosen`.
@@ -137,8 +156,9 @@ pub(super) struct Rewriter<'a> {
     /// The rules that have changed the current span, or the resource and scope.
     changed: RuleSet,
     counts: Vec<Counts>,
-    /// For each rule, the spans of the current variant in which it has changed something.
-    changed_in_variant: Vec<u64>,
+    /// For each span of the current variant, the rules that have changed it, its scope or its resource.
+    changed_in_variant: Vec<RuleSet>,
+    path: MapPath,
     /// The current span, and the name of the current field with its attribute key.
     span: &'a [u8],
     field: (&'static str, &'a [u8]),
@@ -156,6 +176,7 @@ impl<'a> Rewriter<'a> {
             redact: with_action(Action::Redact),
             redact_everywhere: rules.set(Rule::redacts_everywhere),
             with_pattern: rules.set(Rule::has_pattern),
+            with_keys: rules.set(Rule::has_keys),
             selective: rules.set(|rule| rule.filter.is_some() && rule.action() != Action::DropSpan),
         };
         Self {
@@ -168,7 +189,8 @@ impl<'a> Rewriter<'a> {
             hashes: HashMap::new(),
             changed: 0,
             counts: vec![Counts::default(); rules.0.len()],
-            changed_in_variant: vec![0; rules.0.len()],
+            changed_in_variant: Vec::new(),
+            path: MapPath { scope: Scope::Span, rules: 0, text: Vec::new(), starts: Vec::new() },
             span: &[],
             field: ("", &[]),
             examples: Vec::new(),
@@ -186,6 +208,26 @@ impl<'a> Rewriter<'a> {
             }
         }
         let request = self.edits.applied_to(request);
+        Ok(Outcome { request, counts: self.counts, examples: self.examples })
+    }
+
+    /// Applies the rules that name keys to the maps in the body and the attributes of a `LogRecord`.
+    pub(super) fn log_record_maps(mut self, record: &'a [u8]) -> Result<Outcome, WireError> {
+        const BODY: u32 = 5;
+        const ATTRIBUTES: u32 = 6;
+        self.path.scope = Scope::Event;
+        self.path.rules = self.kinds.with_keys;
+        for entry in entries(record) {
+            let entry = entry?;
+            if entry.number == BODY {
+                self.field = (Scope::Event.prefix(), logs::BODY.as_bytes());
+                self.any_value(entry, Treatment::Redact(0), 0)?;
+            } else if entry.number == ATTRIBUTES {
+                self.field = (Scope::Event.prefix(), KeyValue::parse(entry.field.bytes()?)?.key);
+                self.key_value(entry, 0, 0, 0)?;
+            }
+        }
+        let request = self.edits.applied_to(record);
         Ok(Outcome { request, counts: self.counts, examples: self.examples })
     }
 
@@ -297,14 +339,15 @@ impl<'a> Rewriter<'a> {
         counts_drops: bool,
     ) -> Walked {
         self.next_span = spans.start;
-        let of_resource =
-            self.parent(entry, Message::ResourceSpans, spans.clone(), variant, counts_drops)?;
-        self.count_shared(spans, variant, of_resource);
+        self.parent(entry, Message::ResourceSpans, spans, variant, counts_drops)?;
+        for rule in self.changed_in_variant.drain(..).flat_map(members) {
+            self.counts[rule].spans += 1;
+        }
         Ok(())
     }
 
-    /// Edits the `ResourceSpans` or `ScopeSpans` that has `spans`. Returns the rules that have changed
-    /// its own fields. A message that keeps no span is removed, because it would reach the WAL.
+    /// Edits the `ResourceSpans` or `ScopeSpans` that has `spans`. A message that keeps no span is
+    /// removed, because it would reach the WAL.
     fn parent(
         &mut self,
         entry: Entry<'a>,
@@ -312,13 +355,13 @@ impl<'a> Rewriter<'a> {
         spans: Range<usize>,
         variant: Variant,
         counts_drops: bool,
-    ) -> Result<RuleSet, WireError> {
+    ) -> Walked {
         let content = entry.field.bytes()?;
         if self.kept(spans.clone()).all(|rules| rules & variant.deciding != variant.chosen) {
             self.edits.remove(entry.whole);
-            self.skip(content, message, counts_drops)?;
-            return Ok(0);
+            return self.skip(content, message, counts_drops);
         }
+        let first_span = self.changed_in_variant.len();
         let mark = self.edits.mark();
         let mut changed = 0;
         for child in entries(content) {
@@ -332,11 +375,12 @@ impl<'a> Rewriter<'a> {
                 self.span(child, variant, counts_drops)?;
             } else {
                 let own = self.next_span..self.next_span + children(child.field.bytes()?).count();
-                changed |= self.parent(child, Message::ScopeSpans, own, variant, counts_drops)?;
+                self.parent(child, Message::ScopeSpans, own, variant, counts_drops)?;
             }
         }
         self.edits.close(mark, entry, content);
-        Ok(changed)
+        self.changed_in_variant[first_span..].iter_mut().for_each(|own| *own |= changed);
+        Ok(())
     }
 
     /// Passes over the spans of a message that was removed.
@@ -379,24 +423,8 @@ impl<'a> Rewriter<'a> {
         if rules != 0 {
             self.message(entry, Message::Span, rules)?;
         }
-        for rule in members(self.changed) {
-            self.counts[rule].spans += 1;
-            self.changed_in_variant[rule] += 1;
-        }
+        self.changed_in_variant.push(self.changed);
         Ok(())
-    }
-
-    /// Counts the spans of a variant for the `rules` that have changed their resource or a scope, unless
-    /// they are counted already.
-    fn count_shared(&mut self, spans: Range<usize>, variant: Variant, rules: RuleSet) {
-        if rules != 0 {
-            let own = self.kept(spans).filter(|rules| rules & variant.deciding == variant.chosen);
-            let own = own.count() as u64;
-            for rule in members(rules) {
-                self.counts[rule].spans += own - self.changed_in_variant[rule];
-            }
-        }
-        self.changed_in_variant.fill(0);
     }
 
     /// Calls `edit` for each field of the nested message `entry`.
@@ -428,9 +456,12 @@ impl<'a> Rewriter<'a> {
             Part::Nested(inner) => self.message(entry, inner, rules)?,
             Part::Text(name) => {
                 self.field = (name, &[]);
-                self.text(entry, content, rules & self.kinds.redact_everywhere);
+                self.text(entry, content, rules & self.kinds.redact_everywhere, Role::Value);
             }
-            Part::Unknown => self.unknown(entry, rules & self.kinds.redact_everywhere),
+            Part::Unknown => {
+                self.field = ("unknown field", &[]);
+                self.unknown(entry, rules & self.kinds.redact_everywhere);
+            }
         }
         Ok(())
     }
@@ -449,23 +480,76 @@ impl<'a> Rewriter<'a> {
         };
         let facts = self.key_facts(scope, key);
         let of_value = facts.rules & rules;
-        if !facts.is_suspect && self.is_untouched(usual.map(|(_, value)| value), of_value) {
+        let value = usual.map(|(_, value)| value);
+        let with_keys = rules & self.kinds.with_keys;
+        let may_have_named_keys = with_keys != 0 && may_have_map(value);
+        if !facts.is_suspect && !may_have_named_keys && self.is_untouched(value, of_value) {
             return Ok(());
         }
         self.field = (scope.prefix(), key);
+        self.path.scope = scope;
+        self.path.rules = with_keys;
+        let of_key = if facts.is_suspect { rules & self.kinds.redact_everywhere } else { 0 };
+        self.key_value(entry, of_key, of_value, 0)
+    }
+
+    /// Edits an entry of a map, to which the `inherited` rules apply. So does each rule that names its key,
+    /// alone or after the keys that lead to it: `user.id` covers `{"user": {"id": 1}}`.
+    fn map_entry(&mut self, entry: Entry<'a>, inherited: RuleSet, depth: usize) -> Walked {
+        let key = KeyValue::parse(entry.field.bytes()?)?.key;
+        let path = &mut self.path;
+        let outer_bytes = path.text.len();
+        if path.starts.is_empty() {
+            path.text.extend_from_slice(self.field.1);
+        }
+        path.text.push(b'.');
+        path.starts.push(path.text.len());
+        path.text.extend_from_slice(key);
+        let mut of_value = inherited;
+        for &start in [0].iter().chain(&path.starts) {
+            let name = utf8(&path.text[start..]);
+            for rule in members(path.rules & !of_value) {
+                of_value |= RuleSet::from(self.rules.0[rule].covers(path.scope, &name)) << rule;
+            }
+        }
+        let walked = self.key_value(entry, inherited, of_value, depth);
+        self.path.starts.pop();
+        self.path.text.truncate(outer_bytes);
+        walked
+    }
+
+    /// Returns the key of the current attribute, followed by those of the maps that the walk is in.
+    fn key(&self) -> &[u8] {
+        if self.path.starts.is_empty() { self.field.1 } else { &self.path.text }
+    }
+
+    /// Edits an attribute or an entry of a map.
+    fn key_value(
+        &mut self,
+        entry: Entry<'a>,
+        of_key: RuleSet,
+        of_value: RuleSet,
+        depth: usize,
+    ) -> Walked {
         if let Some(rule) = members(of_value & self.kinds.drop_attributes).next() {
             self.edits.remove(entry.whole);
             self.count(1 << rule);
             if self.wants_example() {
-                let value = value_of_any(bytes_in(content, 2)).to_string();
+                let value = value_of_any(bytes_in(entry.field.bytes()?, 2)).to_string();
                 self.add_example(value.as_bytes(), None);
             }
             return Ok(());
         }
         let hashing = members(of_value & self.kinds.hash).next();
         let treatment = hashing.map_or(Treatment::Redact(of_value), Treatment::Hash);
-        let of_key = if facts.is_suspect { rules & self.kinds.redact_everywhere } else { 0 };
-        self.key_value(entry, of_key, treatment, 0)
+        self.nested(entry, |this, inner| {
+            match inner.number {
+                1 => this.text(inner, inner.field.bytes()?, of_key, Role::Key),
+                2 => this.any_value(inner, treatment, depth)?,
+                _ => this.unknown_in_value(inner, treatment),
+            }
+            Ok(())
+        })
     }
 
     /// Returns true if `rules` certainly leave a value alone. It is None if it has an unusual form.
@@ -496,29 +580,13 @@ impl<'a> Rewriter<'a> {
         let facts = KeyFacts {
             rules: self.rules.set(|rule| !is_internal && rule.covers(scope, &text)),
             is_suspect: !is_internal
-                && self.may_have_secret(key, &[], self.kinds.redact_everywhere),
+                && (names_secret(key)
+                    || self.may_have_secret(key, &[], self.kinds.redact_everywhere)),
         };
         if self.keys.len() < REMEMBERED_MAX {
             self.keys.insert((scope, key), facts);
         }
         facts
-    }
-
-    fn key_value(
-        &mut self,
-        entry: Entry<'a>,
-        of_key: RuleSet,
-        treatment: Treatment,
-        depth: usize,
-    ) -> Walked {
-        self.nested(entry, |this, inner| {
-            match inner.number {
-                1 => this.text(inner, inner.field.bytes()?, of_key),
-                2 => this.any_value(inner, treatment, depth)?,
-                _ => this.unknown_in_value(inner, treatment),
-            }
-            Ok(())
-        })
     }
 
     fn any_value(&mut self, entry: Entry<'a>, treatment: Treatment, depth: usize) -> Walked {
@@ -540,13 +608,15 @@ impl<'a> Rewriter<'a> {
             })?,
             (6, _, Treatment::Redact(rules)) => self.nested(entry, |this, item| {
                 match item.number {
-                    1 => this.key_value(item, rules, treatment, depth + 3)?,
+                    1 => this.map_entry(item, rules, depth + 3)?,
                     _ => this.unknown(item, rules),
                 }
                 Ok(())
             })?,
             (1 | 6 | 7, Field::Bytes(text), Treatment::Hash(rule)) => self.hash(entry, text, rule),
-            (1 | 7, Field::Bytes(text), Treatment::Redact(rules)) => self.text(entry, text, rules),
+            (1 | 7, Field::Bytes(text), Treatment::Redact(rules)) => {
+                self.text(entry, text, rules, Role::Value)
+            }
             (2, Field::Varint(flag), Treatment::Hash(rule)) => {
                 let text = if flag == 0 { "false" } else { "true" };
                 self.hash(entry, text.as_bytes(), rule);
@@ -564,7 +634,7 @@ impl<'a> Rewriter<'a> {
         match treatment {
             Treatment::Hash(rule) => self.hash(entry, digits, rule),
             Treatment::Redact(rules) => {
-                if let Some(redacted) = self.redacted(digits, rules) {
+                if let Some(redacted) = self.redacted(digits, rules, Role::Value) {
                     self.edits.replace_with_field(entry.whole, 1, &redacted);
                 }
             }
@@ -596,8 +666,8 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    fn text(&mut self, entry: Entry<'a>, text: &[u8], rules: RuleSet) {
-        if let Some(redacted) = self.redacted(text, rules) {
+    fn text(&mut self, entry: Entry<'a>, text: &[u8], rules: RuleSet, role: Role) {
+        if let Some(redacted) = self.redacted(text, rules, role) {
             self.edits.replace_with_field(entry.whole, entry.number, &redacted);
         }
     }
@@ -605,7 +675,7 @@ impl<'a> Rewriter<'a> {
     /// An unknown field may be a message, which a replacement would corrupt. So it is removed.
     fn unknown(&mut self, entry: Entry<'a>, rules: RuleSet) {
         if let Field::Bytes(content) = entry.field
-            && self.redacted(content, rules).is_some()
+            && self.redacted(content, rules, Role::Value).is_some()
         {
             self.edits.remove(entry.whole);
         }
@@ -627,8 +697,11 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Returns `text` without the secrets that `rules` find, and counts them. Returns None if it has none.
-    fn redacted(&mut self, text: &[u8], rules: RuleSet) -> Option<Vec<u8>> {
-        let key = self.field.1;
+    fn redacted(&mut self, text: &[u8], rules: RuleSet, role: Role) -> Option<Vec<u8>> {
+        let key: &[u8] = match role {
+            Role::Key => &[],
+            Role::Value => self.key(),
+        };
         if !self.may_have_secret(text, key, rules) || is_hash(text) {
             return None;
         }
@@ -661,9 +734,16 @@ impl<'a> Rewriter<'a> {
     }
 
     fn add_example(&mut self, before: &[u8], after: Option<&[u8]>) {
-        let (name, key) = self.field;
-        self.examples.push(Example::new(self.span, format!("{name}{}", utf8(key)), before, after));
+        let field = format!("{}{}", self.field.0, utf8(self.key()));
+        self.examples.push(Example::new(self.span, field, before, after));
     }
+}
+
+/// Returns true unless `value` is a common scalar. It is None if it has an unusual form.
+#[inline]
+fn may_have_map(value: Option<AnyValue<'_>>) -> bool {
+    use AnyValue::{Bool, Double, Int};
+    !matches!(value, Some(AnyValue::String(_) | Int(_) | Double(_) | Bool(_)))
 }
 
 /// Returns the `ScopeSpans` of a `ResourceSpans`, or the spans of a `ScopeSpans`.

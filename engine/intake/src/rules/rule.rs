@@ -172,6 +172,11 @@ impl Rule {
         self.action() == Action::Redact && self.keys.is_empty()
     }
 
+    /// Returns true if it names the attributes that it covers.
+    pub(super) fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
     /// Returns true if it has a regular expression, about which [`Clues`] say nothing.
     pub(super) fn has_pattern(&self) -> bool {
         self.pattern.is_some()

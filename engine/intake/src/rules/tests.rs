@@ -4,7 +4,9 @@ use prost::Message;
 use serde_json::{Value as Json, json};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
-    common::v1::{AnyValue, KeyValue, any_value::Value},
+    common::v1::{
+        AnyValue, ArrayValue, InstrumentationScope, KeyValue, KeyValueList, any_value::Value,
+    },
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span},
 };
@@ -71,6 +73,26 @@ fn detectors_find_each_spelling() {
             r#"{"n":4111111111111111,"f":4111111111111111.0}"#,
             r#"{"n":"[redacted]","f":"[redacted]"}"#,
         ),
+        ("LIKE '%4111111111111111' OR '%2221000000000009'", "LIKE '%[redacted]' OR '%[redacted]'"),
+        ("カード４１１１１１１１１１１１１１１１です", "カード[redacted]です"),
+        ("٤١١١ ١١١١ ١١١١ ١١١١.", "[redacted]."),
+        (r#"failed: {"e":"fay\u0040example.com"}"#, r#"failed: {"e":"[redacted]"}"#),
+        (r#"got "{\"e\":\"zo\\u00eb\\u0040example.com\"}"!"#, r#"got "{\"e\":\"[redacted]\"}"!"#),
+        ("<b>kim&#64;example.com</b> kim&#x40;example&#46;com", "<b>[redacted]</b> [redacted]"),
+        ("a&commat;example.com b&amp;#64;example.com", "[redacted] [redacted]"),
+        ("to c＠example.com", "to [redacted]"),
+        ("next=%2Fu%3Fe%3Ddan%2540example.com", "next=%2Fu%3Fe%3D[redacted]"),
+        ("/files/jo@example.com.js jo@example.com:10:5", "/files/[redacted] [redacted]:10:5"),
+        ("h=Bearer%20Mm1Nn2&i=Bearer+Mm1Nn2", "h=Bearer%20[redacted]&i=Bearer+[redacted]"),
+        (
+            r#"{"access_token":"2YotnFZFEjr1","token_type":"Bearer","id_token":null}"#,
+            r#"{"access_token":"[redacted]","token_type":"Bearer","id_token":null}"#,
+        ),
+        (r#"got {\"refreshToken\": \"abc\"}"#, r#"got {\"refreshToken\": \"[redacted]\"}"#),
+        ("{'id_token': ['abc']}", "{'id_token': ['[redacted]']}"),
+        ("X-Access-Token: a1b2c3", "X-Access-Token: [redacted]"),
+        ("<refresh_token>abc</refresh_token>", "<refresh_token>[redacted]</refresh_token>"),
+        ("%22access_token%22%3A%22abc%22", "%22access_token%22%3A%22[redacted]%22"),
         ("Bearer secret", "Bearer [redacted]"),
         ("-H 'authorization: bearer secret' -v", "-H 'authorization: bearer [redacted]' -v"),
         ("sent Bearer a1-b_c/d== twice", "sent Bearer [redacted] twice"),
@@ -93,10 +115,88 @@ fn detectors_leave_ratios_times_ids_and_prose() {
         "00-0af7651916cd43dd8448eb211c80319c-4111111111111111-01",
         "deadbeef-4111-1111-1111-1111abcdef01",
         "react@18.2.0.min.js golang.org/x/net@v0.1.0/http2.go logo@2x.png @jo root@localhost",
+        "handleClick@app.bundle.js:10:5\nrender@main.4f3a.js?v=2:1:9\nrun@index.ts a@app.ui.js:3",
+        "invalid_token=3 access_token: expired, a.id_token = b.id_token, access_token_ttl=3600",
+        r"100% & \ \u12 &#; &#99999999; %E2%80 %25",
         r#"Bearer token is missing. Bearer realm="api""#,
     ] {
         assert_eq!(redacted(text), text);
     }
+}
+
+#[test]
+fn any_separator_may_stand_between_the_groups_of_a_card() {
+    let plain = ["  ", " - ", "\t", "\r\n", "\n    ", "_", "/", "+", "+-+", "--"];
+    let typographic = ["\u{a0}", "\u{2009}", "\u{202f}", "\u{3000}", " \u{2013} ", "\u{2011}"];
+    let escaped = ["%20%20", "%2520", "%2F", "%0D%0A", "%C2%A0", r"\n", r"\u00a0", "&nbsp;"];
+    for separator in plain.into_iter().chain(typographic).chain(escaped) {
+        let number = ["4365", "4610", "7358", "7359"].join(separator);
+        assert_eq!(redacted(&format!("is {number} ok")), "is [redacted] ok", "{number}");
+    }
+}
+
+/// Converts strings, arrays and objects.
+fn any_value(json: &Json) -> AnyValue {
+    let value = match json {
+        Json::Array(items) => {
+            Value::ArrayValue(ArrayValue { values: items.iter().map(any_value).collect() })
+        }
+        Json::Object(_) => Value::KvlistValue(KeyValueList { values: pairs(json) }),
+        _ => Value::StringValue(json.as_str().unwrap().into()),
+    };
+    AnyValue { value: Some(value) }
+}
+
+fn pairs(object: &Json) -> Vec<KeyValue> {
+    let entries = object.as_object().unwrap().iter();
+    entries
+        .map(|(key, value)| KeyValue { value: Some(any_value(value)), ..pair(key, "") })
+        .collect()
+}
+
+fn assert_attributes(rules: &Rules, sent: &Json, stored: &Json) {
+    let with = |attributes: &Json| vec![resource(vec![], vec![span("", pairs(attributes))])];
+    assert_eq!(applied(rules, with(sent)).0, with(stored));
+}
+
+#[test]
+fn a_key_that_names_a_token_loses_its_value() {
+    let with = |token: &str| {
+        json!({
+            "oauth.access_token": token,
+            "http.request.header.x-refresh-token": [token],
+            "body": { "idToken": token, "token_type": "Bearer" },
+            "id_token": { "value": "abc" },
+            "invalid_token": "abc",
+        })
+    };
+    assert_attributes(&detectors(), &with("abc"), &with("[redacted]"));
+}
+
+#[test]
+fn rules_that_name_attributes_reach_into_maps() {
+    let rules = rules(json!([
+        { "name": "h", "action": "hash", "attributes": ["user.id"], "key": "\u{b}".repeat(20) },
+        { "name": "d", "action": "drop_attributes", "attributes": ["pin", "resource.id"] },
+    ]));
+    let with = |user: &str, list: Json| {
+        json!({
+            "body": { "user.id": user, "user": { "id": user }, "id": "stays", "list": [list] },
+            "user": { "id": user },
+        })
+    };
+    let sent = with("Hi There", json!({ "pin": "1234", "spin": "up" }));
+    let stored = with("hmac:b0344c61d8db38535ca8afce", json!({ "spin": "up" }));
+    assert_attributes(&rules, &sent, &stored);
+}
+
+#[test]
+fn a_changed_scope_counts_only_for_its_own_spans() {
+    let mut sent = resource(vec![], vec![span("a", vec![]), span("jo@example.com", vec![])]);
+    let scope = InstrumentationScope { name: "jo@example.com".into(), ..Default::default() };
+    let spans = vec![span("b", vec![]), span("jo@example.com", vec![])];
+    sent.scope_spans.push(ScopeSpans { scope: Some(scope), spans, ..ScopeSpans::default() });
+    assert_eq!(applied(&detectors(), vec![sent]).1[0], Counts { spans: 3, values: 3 });
 }
 
 #[test]

@@ -6,14 +6,16 @@
 
 use std::ops::Range;
 
-use super::{leading, trailing};
+use super::{leading, strip_ending, trailing};
 
 pub(super) const DIGITS_MIN: usize = 13;
 const DIGITS_MAX: usize = 19;
 /// Longer numbers are rare on cards, and common as 64-bit ids.
 const USUAL_DIGITS_MAX: usize = 16;
 
-const SEPARATORS: [&str; 8] = [" ", "-", ".", "+", "_", "%20", "\u{a0}", "\u{2013}"];
+/// Between two groups stand some of these, in any mix.
+const SEPARATORS: &[u8] = b" \t\r\n-._+/\\";
+const SEPARATORS_MAX: usize = 12;
 
 /// The lengths of the groups, longest number first.
 const LAYOUTS: [&[usize]; 8] = [
@@ -39,10 +41,7 @@ pub(super) fn find(text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
     while let Some(skipped) = text[done..].iter().position(u8::is_ascii_digit) {
         let start = done + skipped;
         let digits = digits_at(text, start);
-        // The first two digits may belong to an escape of a URL, such as `%20`.
-        let follows_escape = digits > 2 && text[..start].ends_with(b"%");
-        let found = number_at(text, key, start, digits)
-            .or_else(|| follows_escape.then(|| number_at(text, key, start + 2, digits - 2))?);
+        let found = number_at(text, key, start, digits);
         done = found.as_ref().map_or(start + digits, |found| found.end);
         out.extend(found);
     }
@@ -74,7 +73,7 @@ fn grouped_at(text: &[u8], start: usize, layout: &[usize]) -> Option<Range<usize
     let mut end = start;
     for &length in layout {
         if count > 0 {
-            end += SEPARATORS.iter().find(|it| text[end..].starts_with(it.as_bytes()))?.len();
+            end += leading(&text[end..], SEPARATORS_MAX, |byte| SEPARATORS.contains(&byte));
         }
         if digits_at(text, end) != length {
             return None;
@@ -117,9 +116,7 @@ fn is_in_id(text: &[u8], key: &[u8], number: &Range<usize>) -> bool {
     let follows_trace_id = text[..number.start].strip_suffix(b"-").is_some_and(|before| {
         trailing(before, TRACE_ID_DIGITS + 1, |byte| byte.is_ascii_hexdigit()) == TRACE_ID_DIGITS
     });
-    let is_id_key = ID_KEYS.iter().any(|ending| {
-        key[key.len().saturating_sub(ending.len())..].eq_ignore_ascii_case(ending.as_bytes())
-    });
+    let is_id_key = ID_KEYS.iter().any(|ending| strip_ending(key, ending.as_bytes()).is_some());
     matches!(hex_word(text, number), 16 | 20..) || follows_trace_id || is_id_key
 }
 

@@ -1,4 +1,4 @@
-//! Finds e-mail addresses, also with the `%40` of URLs and with letters beyond ASCII.
+//! Finds e-mail addresses, also with letters beyond ASCII.
 
 use std::ops::Range;
 
@@ -7,21 +7,54 @@ use super::{leading, trailing};
 const LOCAL_BYTES_MAX: usize = 64;
 const DOMAIN_BYTES_MAX: usize = 255;
 
+/// The extensions of the files in the stack frames of browsers. None is a top-level domain.
+const SCRIPTS: [&str; 12] =
+    ["js", "mjs", "cjs", "jsx", "ts", "tsx", "vue", "svelte", "bundle", "jsbundle", "wasm", "dart"];
+const COMMON_TOP_LEVEL_DOMAINS: [&str; 6] = ["com", "org", "net", "edu", "gov", "info"];
+
+/// Returns false if decoding `text` cannot reveal an address, because it has no `@` in any spelling.
+pub(super) fn may_be_encoded_in(text: &[u8]) -> bool {
+    // The escapes of URLs and JSON end with `40`.
+    let is_sign = |at: usize| {
+        matches!(
+            text[at..],
+            [b'@', ..]
+                | [b'4', b'0', ..]
+                | [b'&', b'#', ..]
+                | [b'&', b'a', b'm', b'p', b';', b'#', ..]
+                | [b'&', b'c', b'o', b'm', b'm', b'a', b't', ..]
+        )
+    };
+    memchr::memchr3_iter(b'@', b'4', b'&', text).any(is_sign)
+        || (!text.is_ascii() && memchr::memmem::find(text, "＠".as_bytes()).is_some())
+}
+
 pub(super) fn find(text: &[u8], out: &mut Vec<Range<usize>>) {
-    for at in memchr::memchr2_iter(b'@', b'%', text) {
-        let sign_bytes = match text[at..] {
-            [b'@', ..] => 1,
-            [b'%', b'4', b'0', ..] => 3,
-            [b'%', b'2', b'5', b'4', b'0', ..] => 5,
-            _ => continue,
-        };
+    for at in memchr::memchr_iter(b'@', text) {
         let local = local_bytes(&text[..at]);
+        let rest = &text[at + 1..];
         if local > 0
-            && let Some(domain) = domain_bytes(&text[at + sign_bytes..])
+            && let Some(domain) = domain_bytes(rest)
+            && !is_script(&rest[..domain], &rest[domain..])
         {
-            out.push(at - local..at + sign_bytes + domain);
+            out.push(at - local..at + 1 + domain);
         }
     }
+}
+
+/// Returns true for the file in `click@app.min.js:10:5`, but not for one such as `jo@example.com.js`.
+fn is_script(domain: &[u8], after: &[u8]) -> bool {
+    let is_among = |names: &[&str], label: &[u8]| {
+        names.iter().any(|name| label.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let mut labels = domain.rsplit(|&byte| byte == b'.');
+    if !labels.next().is_some_and(|last| is_among(&SCRIPTS, last)) {
+        return false;
+    }
+    let may_be_top_level =
+        |label: &[u8]| label.len() == 2 || is_among(&COMMON_TOP_LEVEL_DOMAINS, label);
+    let has_address = labels.next().is_some_and(may_be_top_level) && labels.next().is_some();
+    !has_address || matches!(after, [b':', b'0'..=b'9', ..])
 }
 
 fn is_letter(byte: u8) -> bool {

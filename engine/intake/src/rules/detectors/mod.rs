@@ -3,12 +3,14 @@
 
 mod bearer_token;
 mod card_number;
+mod decoded;
 mod email;
 
 use std::ops::Range;
 
-use memchr::memmem;
 use serde::{Deserialize, Serialize};
+
+use self::decoded::Decoded;
 
 /// No detector finds anything in a smaller number.
 pub(super) const NUMBER_MIN: u64 = 10_u64.pow(card_number::DIGITS_MIN as u32 - 1);
@@ -21,28 +23,42 @@ pub enum Detector {
     Email,
     /// The numbers of payment cards.
     CardNumber,
-    /// The credentials after `Bearer` and `access_token=`, and JSON Web Tokens.
+    /// The credentials after `Bearer` and under names such as `access_token`, and JSON Web Tokens.
     BearerToken,
 }
 
 impl Detector {
     /// Appends the positions of the secrets in `text`, which belongs to the attribute `key`.
     pub(super) fn find(self, text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
+        // What looks like an escape may be none, as in `LIKE '%4111111111111111'`, so both spellings count.
+        self.find_as_written(text, key, out);
+        let may_be_encoded = match self {
+            Self::Email => email::may_be_encoded_in(text),
+            Self::CardNumber => true,
+            Self::BearerToken => bearer_token::may_be_encoded_in(text),
+        };
+        if may_be_encoded && let Some(decoded) = Decoded::of(text) {
+            let known = out.len();
+            self.find_as_written(&decoded.text, key, out);
+            for secret in &mut out[known..] {
+                *secret = decoded.original_range(secret);
+            }
+        }
+    }
+
+    fn find_as_written(self, text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
         match self {
             Self::Email => email::find(text, out),
             Self::CardNumber => card_number::find(text, key, out),
-            Self::BearerToken => bearer_token::find(text, out),
+            Self::BearerToken => bearer_token::find(text, key, out),
         }
     }
 
     /// Returns false if neither `text` nor a string that it encodes as JSON has a secret.
     #[inline]
     pub(super) fn may_find(self, text: &[u8], key: &[u8], clues: Clues) -> bool {
-        // Of JSON's escapes, only `\u` can hide a character of a secret.
-        if clues.has(BACKSLASH) && memmem::find(text, b"\\u").is_some() {
-            return true;
-        }
-        if !clues.point_to(self) {
+        let is_possible = clues.point_to(self) || (self == Self::BearerToken && names_secret(key));
+        if !is_possible {
             return false;
         }
         let mut secrets = Vec::new();
@@ -51,26 +67,38 @@ impl Detector {
     }
 }
 
+/// Returns true if a detector takes any value of the attribute `key` for a secret, whatever its [`Clues`].
+#[inline]
+pub(super) fn names_secret(key: &[u8]) -> bool {
+    bearer_token::ends_with_name(key)
+}
+
+/// An ASCII digit, or the first byte of a digit of another script.
 const DIGIT: u8 = 1;
 const AT: u8 = 1 << 1;
-const PERCENT: u8 = 1 << 2;
-const BACKSLASH: u8 = 1 << 3;
+/// The first byte of an escape or of a full-width character.
+const ESCAPE: u8 = 1 << 2;
+/// What stands between a name and its value, besides `=`.
+const COLON: u8 = 1 << 3;
 const BLANK: u8 = 1 << 4;
 const LETTER_B: u8 = 1 << 5;
 /// The `J` with which the header of a JSON Web Token begins, and the `=` of a parameter.
 const TOKEN_SIGN: u8 = 1 << 6;
+const LETTER_K: u8 = 1 << 7;
 
 const CLASSES: [u8; 256] = {
     let mut classes = [0; 256];
     let mut byte = 0;
     while byte < classes.len() {
         classes[byte] = match byte as u8 {
-            b'0'..=b'9' => DIGIT,
+            b'0'..=b'9' | 0xd9 | 0xdb | 0xe0 => DIGIT,
+            0xef => DIGIT | ESCAPE,
             b'@' => AT,
-            b'%' => PERCENT,
-            b'\\' => BACKSLASH,
+            b'%' | b'\\' | b'&' => ESCAPE,
+            b':' | b'>' => COLON,
             b' ' | b'+' => BLANK,
             b'b' | b'B' => LETTER_B,
+            b'k' | b'K' => LETTER_K,
             b'J' | b'=' => TOKEN_SIGN,
             _ => 0,
         };
@@ -102,7 +130,7 @@ impl Clues {
     #[inline]
     pub(super) fn are_none(self) -> bool {
         let all = [Detector::Email, Detector::CardNumber, Detector::BearerToken];
-        !self.has(BACKSLASH) && !all.into_iter().any(|detector| self.point_to(detector))
+        !all.into_iter().any(|detector| self.point_to(detector))
     }
 
     #[inline]
@@ -113,10 +141,12 @@ impl Clues {
     #[inline]
     fn point_to(self, detector: Detector) -> bool {
         match detector {
-            Detector::Email => self.has(AT | PERCENT),
+            Detector::Email => self.has(AT | ESCAPE),
             Detector::CardNumber => self.digits >= card_number::DIGITS_MIN,
             Detector::BearerToken => {
-                self.has(TOKEN_SIGN) || (self.has(LETTER_B) && self.has(BLANK | PERCENT))
+                self.has(TOKEN_SIGN)
+                    || (self.has(LETTER_B) && self.has(BLANK | ESCAPE))
+                    || (self.has(LETTER_K) && self.has(COLON | ESCAPE))
             }
         }
     }
@@ -130,4 +160,11 @@ fn leading(text: &[u8], most: usize, test: impl Fn(u8) -> bool) -> usize {
 /// Works like [`leading`] at the end of `text`.
 fn trailing(text: &[u8], most: usize, test: impl Fn(u8) -> bool) -> usize {
     text.iter().rev().take(most).take_while(|&&byte| test(byte)).count()
+}
+
+/// Returns `text` without `ending`, whose case does not matter. Returns None if it ends otherwise.
+#[inline]
+fn strip_ending<'a>(text: &'a [u8], ending: &[u8]) -> Option<&'a [u8]> {
+    let (rest, own) = text.split_at(text.len().checked_sub(ending.len())?);
+    own.eq_ignore_ascii_case(ending).then_some(rest)
 }
