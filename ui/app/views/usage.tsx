@@ -9,7 +9,7 @@ import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, usePlace, useRange } from "../place.ts";
 import { columns as attributes } from "../search/complete.ts";
-import { count, percent, type Range } from "../time.ts";
+import { count, percent, period, type Range, rangeName } from "../time.ts";
 import { DropRule } from "../usage/drop.tsx";
 import { ROWS_MAX, tableStatement, usageStatement } from "../usage/statements.ts";
 
@@ -82,11 +82,13 @@ function figure(key: string, name: string, show: (value: number) => string, kind
 }
 
 function Report({ by, heading, within }: { by: string; heading: string; within: Range }) {
-  const { drop } = usePlace().params;
+  const { params } = usePlace();
+  const { drop } = params;
+  const when = rangeName(params) ?? period(within, params.tz === "utc");
   const load = useLoad((signal) => sql(tableStatement(by, within), signal), [by, within]);
   const rows = load.data;
   if (!rows) return <LoadStatus load={load} />;
-  if (rows.length === 0) return <p class="notice quiet">No spans in this time range.</p>;
+  if (rows.length === 0) return <p class="notice quiet">{when}: no spans in this time range.</p>;
   const [totals] = rows;
   const nameOf = (row: Row) => String(row.value ?? (by === "attribute" ? "(ids, times and names)" : "(none)"));
   const dropped = rows.find((row) => row.rule !== null && row.value === drop);
@@ -127,7 +129,7 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
       <LoadStatus load={load} />
       <p {...marked(load, "facts-bar")} role="status">
         <span>
-          <b>{bytes(Number(totals.all_stored))}</b> stored, with indexes and catalog, of{" "}
+          <b>{when}:</b> <b>{bytes(Number(totals.all_stored))}</b> stored, with indexes and catalog, of{" "}
           {bytes(Number(totals.all_received))} received
         </span>
       </p>
@@ -150,7 +152,8 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
         />
       </section>
       <p class="hint">
-        The rows are estimates{totals.sampled ? " from a sample" : ""}.
+        Only traces that start in this time range count; widen it to see all that is stored. The rows are estimates
+        {totals.sampled ? " from a sample" : ""}.
         {Number(totals.live_spans) > 0 &&
           ` ${count(Number(totals.live_spans))} spans are not flushed yet, and have no stored bytes.`}
         {Number(totals.all_rows) > ROWS_MAX && ` The table has the largest ${count(ROWS_MAX)} rows. Export to get all.`}
