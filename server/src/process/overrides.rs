@@ -217,7 +217,11 @@ impl Overrides {
                 let text = error.to_string();
                 let mut complaint = self.complaint.lock();
                 if complaint.as_ref() != Some(&text) {
-                    tracing::error!(%error, "failed to reload the overrides file; the previous overrides remain in effect");
+                    if self.knows_tenants() {
+                        tracing::error!(%error, "failed to reload the overrides file; the previous overrides remain in effect");
+                    } else {
+                        tracing::error!(%error, "failed to load the overrides file");
+                    }
                     *complaint = Some(text);
                 }
             }
