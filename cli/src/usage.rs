@@ -70,6 +70,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     if format == Format::Table {
         let rows: Vec<Row> = sql::records(&api, &statement).await?;
         let mut text = table_of(&rows, &grouping, screen, screen.rows(arguments.limit, SHOWN_MAX));
+        text += &missing_attribute_hint(&rows, &grouping, &server);
         text += &notes(&rows, arguments.spans, &server);
         out.write(text.as_bytes())?;
     } else {
@@ -114,6 +115,18 @@ fn table_of(rows: &[Row], grouping: &Grouping, screen: Screen, shown_max: usize)
     let mut heading = vec![(title.as_str(), Align::Left)];
     heading.extend(["spans", "received", "stored", "share"].map(|name| (name, Align::Right)));
     table::render(&heading, &lines, screen.width.unwrap_or(usize::MAX))
+}
+
+/// Returns a hint if no span has the attribute of `grouping`, which is then probably misspelt.
+fn missing_attribute_hint(rows: &[Row], grouping: &Grouping, server: &str) -> String {
+    let ([Row { value: None, spans: 1.., .. }], Grouping::Values(field)) = (rows, grouping) else {
+        return String::new();
+    };
+    let field = table::clean(&field.to_string());
+    let program = shell::program();
+    format!(
+        "\nNo span that was read has {field}. To list the attributes:\n  {program} usage --by attribute{server}\n"
+    )
 }
 
 /// `server` has the options that name the server.

@@ -170,6 +170,7 @@ fn a_wrong_rule_fails_the_start_and_is_named() {
         ("action: redact, detector: email, atributes: [a]", "unknown field `atributes`"),
         ("action: redact, pattern: '('", "invalid pattern"),
         ("action: hash, attributes: [a]", "needs a key"),
+        ("action: hash, attributes: [a], key: ''", "environment variable"),
         ("action: hash, attributes: [a], key: secret", "at least 16 characters"),
         ("action: hash, attributes: [a], key: '${A_VARIABLE_WITH_THE_KEY}'", "-config.expand-env"),
     ] {
@@ -225,6 +226,75 @@ fn a_hashed_value_is_found_by_its_hash_and_no_page_shows_the_key() {
         assert!(page.contains("users") && !page.contains(HASH_KEY), "{path}: {page}");
     }
     assert!(!overridden.server.log().contains(HASH_KEY));
+}
+
+#[test]
+fn rules_reach_the_keys_in_the_maps_of_a_log_record() {
+    let hash =
+        json!({ "name": "users", "action": "hash", "attributes": ["user.id"], "key": HASH_KEY });
+    let mut defaults = with_rules(json!([hash, dropping("pins", "pin")]));
+    defaults["ingestion"]["log_events"] = json!({ "enabled": true });
+    let overridden =
+        Overridden::start(&json!({}), json!({ "overrides": { "defaults": defaults } }));
+    let client = overridden.client();
+    let span = span_with(1, &[]);
+    let entry = |key: &str, text: &str| json!({ "key": key, "value": { "stringValue": text } });
+    let entries = [entry("user.id", "user-jo"), entry("pin", "pin-1234"), entry("step", "pay")];
+    let map = json!({ "kvlistValue": { "values": entries } });
+    let record = json!({
+        "traceId": otlp::hex(&span.trace_id),
+        "spanId": otlp::hex(&span.span_id),
+        "severityNumber": 17,
+        "body": map,
+        "attributes": [{ "key": "context", "value": map }],
+    });
+    send(client, "shop", &otlp::request("shop", vec![span]));
+    let logs = json!({ "resourceLogs": [{ "scopeLogs": [{ "logRecords": [record] }] }] });
+    let headers = [("X-Scope-OrgID", "shop"), ("Content-Type", "application/json")];
+    let address = client.addresses.otlp_http;
+    let body = logs.to_string().into_bytes();
+    let reply = wait(client.try_request(address, "POST", "/v1/logs", &[], &headers, body)).unwrap();
+    assert_eq!(reply.status, 200, "{}", reply.text());
+
+    let hash = printed(&skein(client, "shop", &["intake", "hash", "user-jo"]), 0);
+    let expected = format!(r#"{{"user.id":"{}","step":"pay"}}"#, hash.trim());
+    let found = wait(client.trace("shop", [1; 16])).unwrap();
+    let stored = &found[0].scope_spans[0].spans[0].events[0].attributes;
+    for key in ["log.body", "context"] {
+        assert!(stored.contains(&attribute(key, text(&expected))), "{stored:?}");
+    }
+    assert_eq!(client.metric("skein_ingest_rule_values_total"), Some(4.0));
+}
+
+#[test]
+fn a_trial_gives_no_all_clear_for_what_it_has_not_checked() {
+    let server = Server::start(harness::nothing_is_cut());
+    let client = server.client();
+    let spans = vec![span_with(1, &[("card", "4111111111111111")]), span_with(2, &[])];
+    send(client, "shop", &otlp::request("shop", spans));
+    let cards = "{ name: cards, action: redact, detector: card_number }";
+    let mail = "{ name: mail, action: redact, detector: email }";
+    let off = "{ name: off, action: redact, detector: card_number, filter: '{ false }' }";
+    let proof = |tenant: &str, rules: &[&str], code: i32| {
+        let mut arguments = vec!["intake", "try", "--all"];
+        arguments.extend(rules.iter().flat_map(|rule| ["--rule", *rule]));
+        let report = printed(&skein(client, tenant, &arguments), code);
+        assert_eq!(report.contains("No stored span matches"), code == 0, "{report}");
+        assert!(!report.contains("-<"), "{report}");
+        report
+    };
+    proof("shop", &[cards], 3);
+    assert!(proof("shpo", &[cards], 4).contains("No spans of the tenant shpo"));
+    assert!(proof("shop", &[off], 4).contains("All rules are switched off"));
+    assert!(proof("shop", &[mail, off], 0).contains("Rule off is switched off"));
+    let usage = printed(&skein(client, "shop", &["usage", "--by", "resource.taem"]), 0);
+    assert!(usage.contains("No span that was read has resource.taem"), "{usage}");
+
+    printed(&skein(client, "shop", &["delete", "--id", &otlp::hex(&[1; 16]), "--yes"]), 0);
+    until("the hidden trace", PATIENCE, || {
+        sql(client, "shop", "SELECT name FROM spans").len() == 1
+    });
+    assert!(proof("shop", &[cards], 4).contains("1 pending deletion"));
 }
 
 fn random_span(random: &mut Random, id: u64) -> Span {

@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `rule_source` | reads rules from a file, from arguments or from the server |
 //! | `trial` | runs them on a sample, or on all spans in parts |
+//! | `coverage` | tells what a trial has not looked at |
 //! | `report` | shows the result |
 
+mod coverage;
 mod report;
 mod rule_source;
 mod trial;
@@ -27,6 +29,8 @@ use super::{
 
 /// The exit code of `try --all` if a span matches.
 const MATCHED: u8 = 3;
+/// The exit code of `try --all` if no span matches, but that proves nothing.
+const INCONCLUSIVE: u8 = 4;
 
 /// Arguments of `skein intake`.
 #[derive(Args)]
@@ -52,7 +56,8 @@ struct TryArguments {
     /// repeated.
     #[arg(long = "rule", value_name = "YAML", conflicts_with = "file")]
     rules: Vec<String>,
-    /// Read every span instead of a sample, and exit with 3 if one matches.
+    /// Read every span instead of a sample, and exit with 3 if one matches. Exit with 4 if there are no
+    /// spans, or if a pending deletion or mask hides some.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -98,14 +103,26 @@ async fn try_rules(arguments: TryArguments) -> Result<ExitCode> {
         None if arguments.rules.is_empty() => rule_source::in_force(&api).await?,
         None => rule_source::of_lines(&arguments.rules)?,
     };
-    let rules = rule_source::without_keys(definitions)?;
+    let rules = rule_source::without_keys(definitions.clone())?;
     let rows = trial::run(&api, &rules, window, arguments.all).await?;
+    let gap = coverage::gap(&rows, &definitions, tenant.as_deref());
+    let notes = coverage::filter_notes(&definitions);
     match arguments.format {
-        Format::Text => output::print(&report::text(&rows))?,
-        Format::Json => output::print(&format!("{}\n", json!(rows)))?,
+        Format::Text => output::print(&(report::text(&rows, gap.as_deref()) + &notes))?,
+        Format::Json => {
+            output::print(&format!("{}\n", json!(rows)))?;
+            for line in gap.as_deref().into_iter().chain(notes.lines()) {
+                eprintln!("skein: {line}");
+            }
+        }
     }
-    let has_matches = rows.iter().any(trial::Row::has_matches);
-    Ok(if arguments.all && has_matches { ExitCode::from(MATCHED) } else { ExitCode::SUCCESS })
+    Ok(if arguments.all && rows.iter().any(trial::Row::has_matches) {
+        ExitCode::from(MATCHED)
+    } else if arguments.all && gap.is_some() {
+        ExitCode::from(INCONCLUSIVE)
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 #[derive(Deserialize)]

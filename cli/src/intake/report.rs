@@ -5,10 +5,12 @@ use skein_intake::rules::Example;
 use super::trial::Row;
 use crate::table::{self, Align};
 
-pub(super) fn text(rows: &[Row]) -> String {
+/// `gap` is the [reason](super::coverage::gap) why the trial is incomplete.
+pub(super) fn text(rows: &[Row], gap: Option<&str>) -> String {
     let Some((together, rules)) = rows.split_last() else { return String::new() };
+    let gap = gap.map(|reason| format!("{reason}\n")).unwrap_or_default();
     if together.spans == 0 {
-        return "No spans in this time range.\n".to_owned();
+        return gap;
     }
     let shown = if rules.len() > 1 { rows } else { rules };
     let mut heading = vec![("rule", Align::Left), ("action", Align::Whole)];
@@ -27,7 +29,7 @@ pub(super) fn text(rows: &[Row]) -> String {
             table::count(row.orphaned_spans, "span")
         );
     }
-    text + &conclusion(together, rules.iter().any(Row::has_matches))
+    text + &conclusion(together, rules.iter().any(Row::has_matches), !gap.is_empty()) + &gap
 }
 
 fn name(row: &Row) -> String {
@@ -38,13 +40,18 @@ fn line(row: &Row) -> Vec<String> {
     let saved = row.saved_bytes.unwrap_or(0);
     let sign = if saved < 0 { "-" } else { "" };
     let share = saved.unsigned_abs() as f64 / row.stored_bytes.unwrap_or(0).max(1) as f64;
+    let share = table::percent(share);
     vec![
         name(row),
         row.action.clone().unwrap_or_default(),
         row.matched_spans.map(table::grouped).unwrap_or_default(),
         table::grouped(row.matched_values),
         format!("{sign}{}", table::bytes(saved.unsigned_abs())),
-        format!("{sign}{}", table::percent(share)),
+        if share.starts_with('<') && saved < 0 {
+            table::percent(0.0)
+        } else {
+            format!("{sign}{share}")
+        },
     ]
 }
 
@@ -57,11 +64,12 @@ fn example(Example { trace_id, field, before, after }: &Example) -> String {
     text
 }
 
-fn conclusion(together: &Row, has_matches: bool) -> String {
+fn conclusion(together: &Row, has_matches: bool, has_gap: bool) -> String {
     let spans = table::count(together.spans, "span");
     let read = table::grouped(together.read_spans);
     let stored = table::bytes(together.stored_bytes.unwrap_or(0));
     match (together.sampled, has_matches) {
+        (false, _) if has_gap => format!("Incomplete: read {spans}.\n"),
         (true, true) => format!(
             "Estimated from {read} of {spans}, which take {stored}. --all counts every match.\n"
         ),

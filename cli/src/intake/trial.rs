@@ -31,6 +31,7 @@ pub(super) struct Row {
     pub(super) stored_bytes: Option<u64>,
     start_time: Option<String>,
     end_time: Option<String>,
+    pub(super) pending_deletions: u64,
 }
 
 fn examples<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<Example>, D::Error> {
@@ -60,6 +61,7 @@ impl Row {
         self.examples.truncate(EXAMPLES_MAX);
         self.read_spans += part.read_spans;
         self.spans = self.read_spans;
+        self.pending_deletions = self.pending_deletions.max(part.pending_deletions);
     }
 }
 

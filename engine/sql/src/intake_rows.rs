@@ -59,6 +59,7 @@ pub(super) fn trial_rows(rules: &Rules, trial: &Trial) -> RecordBatch {
         ("stored_bytes", rounded(rows, |_| trial.stored_bytes), true),
         ("start_time", time(trial.times.as_ref().map(|times| times.start)), true),
         ("end_time", time(trial.times.as_ref().map(|times| times.end)), true),
+        ("pending_deletions", counts(rows, |_| trial.pending_deletions), false),
     ])
 }
 

@@ -69,6 +69,8 @@ pub struct Trial {
     pub read_spans: u64,
     /// True if not all were read.
     pub is_sampled: bool,
+    /// The deletions and masks whose traces are still stored, but were not read. They may be of any time.
+    pub pending_deletions: u64,
     /// The bytes of all spans, as if the live ones were flushed. None if savings were not measured.
     pub stored_bytes: Option<f64>,
     /// The Unix nanoseconds in which the traces start, or a few more.
@@ -105,6 +107,7 @@ pub fn trial(
             of_rules: rules.iter().map(|_| Effect::default()).collect(),
             spans,
             is_sampled: !sample.is_complete,
+            pending_deletions: reading.sources.deletions().len() as u64,
             stored_bytes: measures.then(|| footprint.total()),
             times: population.times.clone(),
             ..Trial::default()
