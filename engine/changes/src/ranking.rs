@@ -225,11 +225,14 @@ impl Ranking<'_> {
         }
         let mut entries = Vec::new();
         for ((group, fact), services) in services {
-            if let Fact::Attribute(id) = fact {
-                let key = self.forest.spans.stored_key(id);
-                if !services.iter().any(|it| self.stands_out(group, (it.0, key), it.1)) {
-                    continue;
+            let stands_out = |service: u32, traces: &[u32]| match fact {
+                Fact::Attribute(id) => {
+                    self.stands_out(group, (service, self.forest.spans.stored_key(id)), traces)
                 }
+                Fact::Name(_) | Fact::Failed => true,
+            };
+            if !services.iter().any(|it| stands_out(it.0, it.1)) {
+                continue;
             }
             let mut options: Vec<(Option<u32>, Traces)> = Vec::new();
             if services.len() > 1 {
@@ -238,7 +241,10 @@ impl Ranking<'_> {
                 all.dedup();
                 options.push((None, all));
             }
-            let clear = services.into_iter().filter(|(_, traces)| self.score(traces).is_some());
+            // Services may share a value, such as the version 1.0.0. It must stand out in the one named.
+            let clear = services
+                .into_iter()
+                .filter(|it| self.score(it.1).is_some() && stands_out(it.0, it.1));
             options.extend(clear.map(|(service, traces)| (Some(service), traces.clone())));
             let best = options.into_iter().filter_map(|(service, traces)| {
                 self.score(&traces)?;

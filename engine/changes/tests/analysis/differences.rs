@@ -151,3 +151,26 @@ fn the_slow_one_of_two_statements_is_found_within_its_traces() {
     assert!(first.within_traces && first.value.contains("FROM bookings"), "{first:?}");
     assert_eq!((first.selected, first.others), (1.0, 0.0));
 }
+
+#[test]
+fn the_only_version_of_a_callee_is_no_difference_if_its_caller_has_the_same() {
+    let mut store = store(|_| vec![(Key::Resource("service.version"), Value::Text("1.0.0"))]);
+    for (id, spans) in &mut store.traces {
+        if u128::from_be_bytes(*id) < 200 {
+            let root = spans[0].clone();
+            spans.push(Stored {
+                id: [2; 8],
+                parent: [1; 8],
+                service: "stock",
+                failed: false,
+                ..root
+            });
+        }
+    }
+    let answer = compare(&store, "{ status = error }", |it| it.service == "shop", 20);
+    assert_eq!((answer.selected, answer.others), (100, 300));
+    for difference in &answer.differences {
+        let same = difference.same.iter().map(|it| &it.key);
+        assert!(same.chain([&difference.key]).all(|it| !it.ends_with("version")), "{difference:?}");
+    }
+}
