@@ -243,6 +243,22 @@ pub(crate) fn without_literals(text: &str) -> String {
     masked.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Returns `message` with `?` for each number or id that at most half of `all` messages have. One
+/// that most have, such as a port, describes the fault.
+pub(crate) fn without_varying_ids(message: &str, all: &[&str]) -> String {
+    let is_separator = |it: char| !it.is_alphanumeric();
+    let mut masked = String::new();
+    for piece in message.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        let having = all.iter().filter(|it| it.split(is_separator).any(|it| it == word));
+        let varies =
+            word.contains(|it: char| it.is_ascii_digit()) && 2 * having.count() <= all.len();
+        masked.push_str(if varies { "?" } else { word });
+        masked.push_str(&piece[word.len()..]);
+    }
+    masked
+}
+
 /// Returns a database statement without its values.
 pub(crate) fn statement_shape(statement: &str, system: &str) -> String {
     if matches!(system, "redis" | "valkey" | "memcached") {

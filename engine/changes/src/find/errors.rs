@@ -245,7 +245,8 @@ fn reason(visits: &Visits<'_>, hits: &[usize]) -> Option<String> {
     let reasons = hits.iter().step_by(hits.len() / REASONS_MAX + 1).map(|&node| of_span(node));
     let (usual, share) = heaviest(reasons.clone().map(|it| (it.map(sort), 1.0)))?;
     let usual = usual.filter(|_| share > 0.5)?;
-    let reason = reasons.flatten().find(|&it| sort(it) == usual)?;
+    let alike: Vec<AttributeId> = reasons.flatten().filter(|&it| sort(it) == usual).collect();
+    let reason = *alike.first()?;
     if let Some((name, _)) = visits.labels.rpc_status(reason) {
         return Some(format!(" with status {name}"));
     }
@@ -258,13 +259,32 @@ fn reason(visits: &Visits<'_>, hits: &[usize]) -> Option<String> {
         Value::Int(code) => Some(format!(" with status {code}")),
         // A very long message may hold a payload, and summaries are sent out in alerts.
         Value::Text(text) if text.lines().next()?.len() < TEXT_BYTES_MAX => {
-            let line = text.lines().next()?;
+            let texts: Vec<&str> = (alike.iter())
+                .filter_map(|&it| match forest.spans.value(it) {
+                    Value::Text(text) => text.lines().next(),
+                    _ => None,
+                })
+                .collect();
+            let line = wording::without_varying_ids(text.lines().next()?, &texts);
             let shown = &line[..line.ceil_char_boundary(REASON_BYTES_MAX)];
-            Some(format!(
-                " with \"{shown}{}\"",
-                if shown.len() < text.trim_end().len() { "…" } else { "" }
-            ))
+            let is_cut = shown.len() < line.trim_end().len() || text.trim_end().contains('\n');
+            let node = hits.iter().copied().find(|&node| of_span(node) == Some(reason))?;
+            let exception = exception_type(visits, node, reason)
+                .filter(|it| !shown.contains(it))
+                .map_or_else(String::new, |it| format!("{it} "));
+            Some(format!(" with {exception}\"{shown}{}\"", if is_cut { "…" } else { "" }))
         }
         _ => None,
     }
+}
+
+/// Returns the type of the exception whose message is `reason`, if the span has only one type.
+fn exception_type<'a>(visits: &Visits<'a>, node: usize, reason: AttributeId) -> Option<&'a str> {
+    let spans = visits.forest.spans;
+    let attributes = spans.attributes_of(visits.forest.nodes[node].row);
+    let types = attributes.iter().filter(|&&it| spans.key(it) == Key::Event("exception.type"));
+    let types: Vec<Value<'a>> = types.map(|&it| spans.value(it)).collect();
+    let [Value::Text(name)] = types[..] else { return None };
+    let is_its_message = spans.key(reason) == Key::Event("exception.message");
+    (is_its_message && (1..=REASON_BYTES_MAX).contains(&name.len())).then_some(name)
 }

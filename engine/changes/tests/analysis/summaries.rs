@@ -356,3 +356,21 @@ fn an_error_handler_that_no_longer_runs_is_no_incident() {
         assert_eq!(changes.incidents.len(), incidents, "{}", explain(&changes));
     }
 }
+
+#[test]
+fn a_summary_names_the_exception_and_only_the_numbers_that_most_failures_share() {
+    let changes = analyse(|second| {
+        let mut request = span(1, "POST /", 0..20, None);
+        if second >= 800 {
+            let message: &str = format!("'rate for ord-{second} at fx:8443'").leak();
+            request.failed = true;
+            request.attributes.extend([
+                (Key::Event("exception.type"), Value::Text("KeyError")),
+                (Key::Event("exception.message"), Value::Text(message)),
+            ]);
+        }
+        vec![request]
+    });
+    let summary = &only(&changes).summary;
+    assert!(summary.contains(r#" with KeyError "'rate for ord-? at fx:8443'""#), "{summary}");
+}
