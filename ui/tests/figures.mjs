@@ -229,7 +229,8 @@ test("a selection of any search is compared with the other matches, and an absen
   for (const q of ['{ name = "GET /a" } || { name = "GET /b" }', '{ resource.service.name = "web" } | count() > 2']) {
     await open("search", { q, sel: `${START},${START + 10 * MINUTE},2050000000,8000000000000000` });
     const differences = page.getByRole("region", { name: "Differences" });
-    await differences.getByText(`${slow} traces, compared with ${REQUESTS - slow} others`).waitFor();
+    await page.getByText(new RegExp(`^${slow} selected`)).waitFor();
+    await differences.getByText(`Its traces, compared with ${REQUESTS - slow} others`).waitFor();
     await differences.getByText(/cache\.key/).waitFor();
   }
   await page
@@ -238,6 +239,13 @@ test("a selection of any search is compared with the other matches, and an absen
     .first()
     .click();
   await page.getByText(`${slow} spans in ${slow} traces`).waitFor();
+});
+
+test("a selection of one kind of request is compared with that kind alone", async () => {
+  const q = '{ name = "GET /a" || name = "add" }';
+  const alike = roots.filter(({ name, end }) => name === "GET /a" && end < 1000).length;
+  await open("search", { q, sel: `${START},${START + 10 * MINUTE},2050000000,8000000000000000` });
+  await page.getByText(`compared with ${alike} others with the same operations`).waitFor();
 });
 
 /** Returns the operation and the difference of each row in the comparison of two traces. */

@@ -8,6 +8,7 @@ import { mean, read } from "../app/metrics/data.ts";
 import { isMetrics, placeOf } from "../app/parts/goto.tsx";
 import { bytes, shareOf } from "../app/parts/progress.tsx";
 import { valueMarks } from "../app/parts/timeplot.tsx";
+import { sameOperations } from "../app/search/baseline.ts";
 import { comparisonOf, LONGEST, parseBox, printBox } from "../app/search/data.ts";
 import { stepsOf } from "../app/search/extra.ts";
 import { BOX, layout } from "../app/services/layout.ts";
@@ -278,6 +279,23 @@ test("a selection is compared with the other matches, also with those of another
     selected_start: "50",
     selected_end: "70",
   });
+});
+
+test("the baseline of a selection has its operations, unless the selection has all of their spans", () => {
+  const row = (name: string, selected: number, spans: number) => ({
+    service: "web",
+    name,
+    selected,
+    spans,
+    operations: 3,
+  });
+  assert.equal(
+    sameOperations([row("a", 10, 50), row("b", 1, 1)]),
+    '(resource.service.name = "web" && name = "a") || (resource.service.name = "web" && name = "b")',
+  );
+  assert.equal(sameOperations([row("a", 10, 10), row("b", 1, 50)]), undefined);
+  assert.equal(sameOperations(["a", "b", "c"].map((name) => row(name, 1, 50))), undefined);
+  assert.equal(sameOperations([]), undefined);
 });
 
 test("how far a query is", () => {

@@ -8,6 +8,7 @@ import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { place } from "../place.ts";
 import { clock, count, type Range } from "../time.ts";
 import { change, print } from "../url.ts";
+import { baselineOf } from "./baseline.ts";
 import { serviceOf } from "./columns.ts";
 import { type Box, comparisonOf, narrowed } from "./data.ts";
 import { ExtraTime, Group } from "./differences.tsx";
@@ -25,10 +26,17 @@ interface ComparisonProps {
 }
 
 export function Comparison({ query, range, box, found }: ComparisonProps) {
-  const parameters = comparisonOf(query, range, box, place().params.during);
+  const { during } = place().params;
   const load = useLoad(
-    async (signal) => differences({ q: await narrowed(query, box, signal), ...parameters }, signal),
-    [query, JSON.stringify([box, parameters])],
+    async (signal) => {
+      const [q, baseline] = await Promise.all([
+        narrowed(query, box, signal),
+        box ? baselineOf(query, range, box, signal) : query,
+      ]);
+      const compared = await differences({ q, ...comparisonOf(baseline, range, box, during) }, signal);
+      return { ...compared, box, baseline, isNarrowed: baseline !== query };
+    },
+    [query, JSON.stringify([box, comparisonOf(query, range, box, during)])],
   );
   const answer = load.data;
   useLayoutEffect(() => {
@@ -50,12 +58,14 @@ export function Comparison({ query, range, box, found }: ComparisonProps) {
           <p class="quiet">
             {answer.sampled && "Sampled: "}
             <i class="mark" />
-            {count(answer.selected)} traces, compared with <i class="mark rest" />
-            {count(answer.others)} others
+            {/* The plot counts a selection. Spans that have arrived since would make a second count differ. */}
+            {answer.box && !answer.sampled ? "Its" : count(answer.selected)} traces, compared with{" "}
+            <i class="mark rest" />
+            {count(answer.others)} others{answer.isNarrowed && " with the same operations"}
           </p>
         )}
       </header>
-      {box && <ExtraTime query={query} range={range} box={box} />}
+      {answer?.box && !load.isRunning && <ExtraTime query={answer.baseline} range={range} box={answer.box} />}
       <LoadStatus load={load} text="Comparing all attributes…" />
       {answer?.thinned_until && (
         <p class="notice quiet">

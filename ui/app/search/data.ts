@@ -239,7 +239,7 @@ export async function narrowed(query: string, box: Box | null, signal?: AbortSig
 }
 
 /**
- * The parameters of `/api/differences` besides `q`: a selection against the other matches, or all matches against similar traces.
+ * The parameters of `/api/differences` besides `q`: a selection against the other matches of `query`, or all matches against similar traces.
  * In the second case, `during` (`from,to` in Unix milliseconds) moves the matches at other times to the baseline.
  */
 export function comparisonOf(query: string, range: Range, box: Box | null, during = ""): Record<string, string> {
