@@ -71,3 +71,14 @@ test("a busy tail repeats none of the spans that it has forgotten", () => {
   const { total, rows } = matches.shown(NOW + 30_000);
   assert.deepEqual([total, rows.length], [all.length, ROWS_MAX]);
 });
+
+test("the charts have no value for time that was not loaded", () => {
+  const unknown = ({ counts }: { counts: number[] }) =>
+    counts.flatMap((value, at) => (Number.isNaN(value) ? [at] : []));
+  const seconds = (from: number, to: number) => Array.from({ length: to - from }, (_, at) => from + at);
+  assert.deepEqual(unknown(new Matches(NOW).shown(NOW, false)), seconds(0, 120));
+  assert.deepEqual(unknown(followed().shown(NOW)), seconds(0, 60));
+  const later = NOW + 5 * MINUTE + 20_000;
+  assert.deepEqual(unknown(followed().shown(later, false)), seconds(100, 120));
+  assert.deepEqual(unknown(followed().shown(later, true)), []);
+});

@@ -42,6 +42,7 @@ export class Matches {
   /** The current connection may repeat forgotten spans that ended up to this time. */
   private skippedUntil = 0;
   private connectedAt = 0;
+  private heardAt = 0;
   /** All matches that the server had by this time have been received. */
   private completeUntil: number;
   /** Spans and errors by the Unix second of their arrival. */
@@ -72,6 +73,7 @@ export class Matches {
 
   /** Notes that the connection was alive at `now`. */
   heard(now: number) {
+    this.heardAt = now;
     if (now - this.connectedAt >= REPLAYED_MS) this.completeUntil = now;
   }
 
@@ -96,16 +98,21 @@ export class Matches {
     this.seconds.set(second, [spans + 1, errors + Number(span.status === "error")]);
   }
 
-  /** Returns the rows, the last to end first, and the spans and errors of each of the last whole seconds. */
-  shown(now: number) {
+  /** Returns the rows, the last to end first, and the spans and errors of each of the last whole seconds: NaN if it was not loaded. */
+  shown(now: number, isConnected = true) {
     const first = Math.floor(now / 1000) - SECONDS;
     for (const second of this.seconds.keys()) if (second < first) this.seconds.delete(second);
     for (const key of this.rows.keys()) {
       if (this.rows.size <= ROWS_MAX) break;
       this.rows.delete(key);
     }
+    const until = isConnected ? now : this.heardAt;
+    const isLoaded = (ms: number) =>
+      ms >= this.since && ms + 1000 <= until && !this.gaps.some(({ from, to }) => ms + 1000 > from && ms < to);
     const counted = (kind: 0 | 1) =>
-      Array.from({ length: SECONDS }, (_, at) => this.seconds.get(first + at)?.[kind] ?? 0);
+      Array.from({ length: SECONDS }, (_, at) =>
+        isLoaded((first + at) * 1000) ? (this.seconds.get(first + at)?.[kind] ?? 0) : Number.NaN,
+      );
     const rows = [...this.rows.values()].sort((a, b) => b.end - a.end);
     return { rows, counts: counted(0), errors: counted(1), total: this.total, gaps: this.gaps };
   }
@@ -116,7 +123,7 @@ export type Shown = ReturnType<Matches["shown"]>;
 /** The tail of one query. It outlives its view, so that the reader can open a trace and come back. */
 export class Tail {
   readonly matches = new Matches(Date.now());
-  shown: Shown = this.matches.shown(Date.now());
+  shown: Shown = this.matches.shown(Date.now(), false);
   /** The list while the reader has paused it, and the row that the keys have reached. */
   held?: Shown;
   active = -1;
@@ -137,7 +144,7 @@ export class Tail {
     this.problem = "";
     this.stayConnected(columns, signal);
     every(SHOWN_MS, signal, async () => {
-      const next = this.matches.shown(Date.now());
+      const next = this.matches.shown(Date.now(), this.state === "following");
       if (document.hidden || (next.total > this.shown.total && !(await isLoginValid()))) return changed();
       this.shown = next;
       changed();

@@ -144,7 +144,10 @@ export function Live() {
         ).map(([title, values, kind]) => (
           <div key={title} class="chart">
             <p>
-              {title} <b class={kind && last(values) > 0 ? "errors" : ""}>{last(values).toFixed(1)}</b>
+              {title}{" "}
+              <b class={kind && last(values) > 0 ? "errors" : ""}>
+                {tail.state !== "following" || Number.isNaN(last(values)) ? "–" : last(values).toFixed(1)}
+              </b>
             </p>
             <Line
               values={values}
