@@ -24,6 +24,11 @@ export let hasEnded = false;
 /** Each tab announces the id of its login when it opens, and an empty text when it logs out. */
 let tabs: BroadcastChannel | undefined;
 
+/** The tenants of the login, or none if it may read any. */
+export function namedTenants(): string[] {
+  return identity?.tenants.some((name) => name.includes("*")) ? [] : (identity?.tenants ?? []);
+}
+
 export function endLogin() {
   hasEnded = true;
   dispatchEvent(new Event(LOGIN_ENDED));

@@ -5,7 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import { WARNED } from "./ask/api.ts";
 import { useKeys } from "./keys.ts";
 import { loadMore, Outdated, useMore } from "./later.tsx";
-import { hasEnded, identity, LOGIN_ENDED, logOut, watchLogin } from "./login.ts";
+import { hasEnded, identity, LOGIN_ENDED, logOut, namedTenants, watchLogin } from "./login.ts";
 import { remembered } from "./memory.ts";
 import { useHasModels } from "./models/present.ts";
 import { GoTo } from "./parts/goto.tsx";
@@ -103,11 +103,6 @@ function Saved() {
       }
     </Menu>
   );
-}
-
-/** The tenants of the login, or none if it may read any. */
-function namedTenants(): string[] {
-  return identity?.tenants.some((name) => name.includes("*")) ? [] : (identity?.tenants ?? []);
 }
 
 function Account() {

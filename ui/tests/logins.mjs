@@ -17,11 +17,11 @@ const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-network
 /** The longest that anything may take on a busy machine. */
 const PATIENCE = 60_000;
 
-const READERS = { ann: ["shop"], bob: ["bank"], both: ["shop", "bank"] };
+const READERS = { ann: ["shop"], bob: ["bank"], both: ["shop", "bank"], viewer: ["shop", "empty"] };
 const keyOf = (name) => `key-of-${name}-for-this-test`;
 const keys = Object.entries(READERS).map(([name, tenants]) => {
   const sha256 = createHash("sha256").update(keyOf(name)).digest("hex");
-  return { name, sha256, tenants, rights: ["read", "write"] };
+  return { name, sha256, tenants, rights: name === "viewer" ? ["read"] : ["read", "write"] };
 });
 const directory = await mkdtemp(join(tmpdir(), "skein-keys-"));
 await writeFile(join(directory, "keys.yaml"), JSON.stringify(keys));
@@ -162,4 +162,36 @@ test("a reader of one tenant has the engine's pages for it, and a whole header a
   assert.equal(await page.getByRole("button", { name: "Overview" }).count(), 0);
   const isCut = (all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.textContent);
   assert.deepEqual(await page.locator(".top, .range-times").evaluateAll(isCut), []);
+});
+
+test("an empty tenant is named, with the headers that senders need and a link to the other tenant", async () => {
+  await logIn("viewer", "/ui/");
+  await page.getByText("No spans have been received for the tenant empty yet.").waitFor();
+  await page.getByText("authorization=Bearer%20KEY,x-scope-orgid=empty").waitFor();
+  await page.getByText("-H 'authorization: Bearer KEY' -H 'x-scope-orgid: empty'").waitFor();
+  await page.getByRole("link", { name: "shop", exact: true }).click();
+  await page.getByRole("region", { name: "All services" }).waitFor();
+});
+
+test("only a reader who may keep a trace is offered that", async () => {
+  for (const [name, buttons] of Object.entries({ ann: 1, viewer: 0 })) {
+    await logIn(name, "/ui/search?tenant=shop");
+    const asked = page.waitForResponse(/\/keep$/);
+    await page.getByRole("link", { name: "shop secret" }).click();
+    await asked;
+    assert.equal(await page.getByRole("button", { name: "Keep", exact: true }).count(), buttons);
+  }
+});
+
+test("a service page that is left open shows new spans", async () => {
+  await page.clock.install();
+  await logIn("bob", "/ui/service?name=bank");
+  const table = page.getByRole("region", { name: "Breakdown, table" });
+  await table.getByText("bank secret").waitFor();
+  await page.getByRole("heading", { name: "No incidents" }).waitFor();
+  await arrive("bank", "new operation");
+  const incidents = page.waitForRequest(/api\/changes/);
+  await page.clock.fastForward(30_000);
+  await incidents;
+  await table.getByText("new operation").waitFor();
 });

@@ -109,15 +109,13 @@ function Change({
   const now = Date.now();
   const { to } = range(place.params, now);
   // The link of an alert has a fixed range, and may be opened long after the repair.
-  const isPast = end === null && to < now && incident.id === place.params.incident;
+  const isPast = end === null && to < now;
+  const isLinked = incident.id === place.params.incident;
   const [state, time] = stateOf(incident, silentFrom, utc, isPast ? to : undefined);
   const involved = new Set([...affected.map(({ service }) => service), ...(incident.services ?? [])]);
   const callers = [...involved].filter((service) => service !== owner);
   return (
-    <article
-      class={`change${end === null ? "" : " ended"}`}
-      aria-current={incident.id === place.params.incident || undefined}
-    >
+    <article class={`change${end === null ? "" : " ended"}`} aria-current={isLinked || undefined}>
       <Trend incident={incident} />
       <div>
         <h2>
@@ -138,7 +136,7 @@ function Change({
         <p class="quiet">
           <span class="state">{state}</span> {time}
         </p>
-        {isPast && (
+        {isPast && isLinked && (
           <a class="btn" href={print(change(place, { to: "" }))}>
             Extend to now
           </a>

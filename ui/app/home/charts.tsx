@@ -51,7 +51,9 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   const incidentChart = (...kinds: Incident["kind"][]) => {
     const incident = incidents.find(({ kind }) => kinds.includes(kind));
     const measure = incident && measureOf(incident);
-    return measure && chart(measure.name, measure.show(incident.after), measuredText(incident), measure);
+    if (!measure) return undefined;
+    const note = `during the ${incident.end === null ? "" : "ended "}incident · ${measuredText(incident)}`;
+    return chart(measure.name, measure.show(incident.after), note, measure);
   };
   const receivers = services.length === 1 ? "to 1 service" : `to ${count(services.length)} services`;
   return (

@@ -77,6 +77,11 @@ export function overviewRange(asked: Range, to: string | undefined): Range {
   return to ? asked : wholeSteps(asked, MINUTE_MS);
 }
 
+/** The pause after which an overview is loaded again. A range with an end stays as it is. */
+export function refreshMs(to: string | undefined): number {
+  return to ? 0 : 30_000;
+}
+
 /** The fields by which rollups can group, with their SQL columns. */
 export const ROLLUP_COLUMNS = new Map([
   ["resource.service.name", SERVICE],

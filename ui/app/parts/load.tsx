@@ -31,7 +31,7 @@ export interface Load<T> extends Progress<T> {
  * `refreshMs` returns the pause after which an answer is loaded again, without any sign of it, or 0 for never.
  */
 export function useLoad<T>(
-  load: (signal: AbortSignal, show: (part: T) => void) => Promise<T> | undefined,
+  load: (signal: AbortSignal, show: (part: T) => void, isRefresh: boolean) => Promise<T> | undefined,
   inputs: unknown[],
   refreshMs?: (data?: T) => number,
 ): Load<T> {
@@ -56,7 +56,7 @@ export function useLoad<T>(
     const run = () => {
       const isRefresh = own.state === "done" || own.state === "outdated";
       let isOver = false;
-      const asked = load(signal, (data) => isOver || isRefresh || report({ state: "partial", data }));
+      const asked = load(signal, (data) => isOver || isRefresh || report({ state: "partial", data }), isRefresh);
       if (!asked) return report({ state: "loading" });
       asked.then(
         (data) => {

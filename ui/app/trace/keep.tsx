@@ -2,6 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { json, modify, problemText } from "../ask/api.ts";
+import { identity } from "../login.ts";
 
 interface Kept {
   /** RFC 3339; null if the trace is not kept. */
@@ -32,6 +33,10 @@ export function Keep({ id, show }: { id: string; show: (problem: string) => void
       },
       (error) => show(problemText(error)),
     );
+  const needed = until ? ["admin"] : ["write", "admin"];
+  if (identity?.id && !identity.rights.some((right) => needed.includes(right))) {
+    return until ? <span class="quiet">Kept until {until.slice(0, 10)}</span> : null;
+  }
   return (
     <button
       class="btn"

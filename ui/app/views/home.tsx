@@ -4,7 +4,15 @@ import { useEffect, useRef } from "preact/hooks";
 import { cost as costOf, type QueryName } from "../ask/api.ts";
 import { Changes } from "../home/changes.tsx";
 import { Charts } from "../home/charts.tsx";
-import { askAll, firstTrace, type Overview, overviewRange, servicesStatement, type Table } from "../home/data.ts";
+import {
+  askAll,
+  firstTrace,
+  type Overview,
+  overviewRange,
+  refreshMs,
+  servicesStatement,
+  type Table,
+} from "../home/data.ts";
 import { Ask, Errors, Slowest } from "../home/side.tsx";
 import { Services } from "../home/table.tsx";
 import { loadMore, Outdated, useMore } from "../later.tsx";
@@ -17,7 +25,6 @@ import { Firing } from "../rules/firing.tsx";
 import { clock, duration, period } from "../time.ts";
 import { go, print } from "../url.ts";
 
-const REFRESH_MS = 30_000;
 /** How often the page looks for the first span. */
 const WAIT_MS = 2000;
 
@@ -30,8 +37,7 @@ export function Home() {
       return askAll(overviewRange(rangeHere(), to), Boolean(whole), signal, show);
     },
     [useRange(), whole],
-    // A range in the past stays as it is.
-    (data) => (data?.latest === null ? WAIT_MS : to ? 0 : REFRESH_MS),
+    (data) => (data?.latest === null ? WAIT_MS : refreshMs(to)),
   );
   const shown = load.data;
   const hasNone = shown?.latest === null;

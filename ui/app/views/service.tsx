@@ -1,21 +1,21 @@
 // One service: its alerts, incidents, request metrics, versions and dependencies.
 
-import { useEffect, useMemo } from "preact/hooks";
+import { useEffect } from "preact/hooks";
 import { changes, type Incident } from "../ask/analysis.ts";
 import { quote, VERSION } from "../ask/traceql.ts";
 import { Changes } from "../home/changes.tsx";
-import { overviewRange, planFor, withFilled } from "../home/data.ts";
+import { overviewRange, planFor, refreshMs, withFilled } from "../home/data.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
 import { Zoomed } from "../parts/shown.tsx";
-import { askAgain, open, usePlace, useRange } from "../place.ts";
+import { askAgain, catchUp, open, rangeHere, usePlace, useRange } from "../place.ts";
 import { Firing } from "../rules/firing.tsx";
 import { Breakdown } from "../service/breakdown.tsx";
 import { groupsOf, type Source } from "../service/data.ts";
 import { GroupTable } from "../service/table.tsx";
 import { edgesOf } from "../services/data.ts";
 import { Pairs } from "../services/table.tsx";
-import { period } from "../time.ts";
+import { period, type Range } from "../time.ts";
 import { go, print } from "../url.ts";
 import { Services } from "./services.tsx";
 
@@ -25,33 +25,49 @@ export function ServiceView() {
   return name ? <Service key={name} service={name} /> : <Services />;
 }
 
+interface Planned extends Source {
+  /** The time range that was asked for. */
+  within: Range;
+  silentFrom?: number;
+  isRefresh: boolean;
+}
+
 function Service({ service }: { service: string }) {
   const place = usePlace();
   const { to, tz, whole } = place.params;
   const asked = useRange();
-  const within = useMemo(() => overviewRange(asked, to), [asked]);
+  const rangeNow = () => {
+    catchUp();
+    return overviewRange(rangeHere(), to);
+  };
   useEffect(() => {
     document.title = `Service ${service} · Skein`;
   }, []);
-  const planned = useLoad(
-    async (signal) => {
+  const planned = useLoad<Planned>(
+    async (signal, _, isRefresh) => {
+      const within = rangeNow();
       const source = await planFor(within, Boolean(whole), signal);
-      return { ...source, plan: await withFilled(source.plan, source.counted, signal) };
+      return { ...source, plan: await withFilled(source.plan, source.counted, signal), within, isRefresh };
     },
-    [within, whole],
+    [asked, whole],
+    () => refreshMs(to),
   );
-  const changed = useLoad((signal) => changes(within, signal, service), [within]);
+  const changed = useLoad(
+    (signal) => changes(rangeNow(), signal, service),
+    [asked],
+    () => refreshMs(to),
+  );
   const source = planned.data;
   const releases = changed.data?.releases?.filter((release) => release.service === service) ?? [];
   const search = (term: string) =>
     print(go(place, "search", { q: `{ resource.service.name = ${quote(service)}${term} }` }));
   return (
-    <div {...marked(planned, "home service-page")}>
+    <div {...marked(planned, `home service-page${source?.isRefresh ? " refreshed" : ""}`)}>
       <header class="facts-bar">
         <h1>
           <Name text={service} />
         </h1>
-        <Zoomed asked={within} shown={source?.plan.range ?? null} filled={source?.plan.filled} />
+        <Zoomed asked={source?.within ?? asked} shown={source?.plan.range ?? null} filled={source?.plan.filled} />
         <span class="grow" />
         <a class="btn" href={search("")}>
           Search spans
