@@ -130,6 +130,35 @@ fn request_with_calls(number: u64) -> Vec<Step> {
 }
 
 #[test]
+fn the_search_for_failed_calls_finds_the_side_that_has_the_reason() {
+    let call = |caller_fails: bool, callee_fails: bool| {
+        vec![
+            Step::new(0, "web", "GET /", SERVER),
+            Step::new(1, "web", "GET", CLIENT).failing(caller_fails),
+            Step::new(2, "cart", "GET /cart", SERVER).failing(callee_fails),
+        ]
+    };
+    let without_client_spans = vec![
+        Step::new(0, "web", "GET /", SERVER).failing(true),
+        Step::new(1, "cart", "direct", SERVER),
+        Step::new(1, "cart", "direct", SERVER),
+    ];
+    let shop = shop_with(vec![
+        call(false, false),
+        call(true, false),
+        call(false, true),
+        call(true, true),
+        without_client_spans,
+    ]);
+    let edges = rows(&shop, "SELECT * FROM dependency_graph() WHERE server = 'cart'");
+    assert_eq!(edges[0]["errors"], 5);
+    let query = edges[0]["failed_query"].as_str().unwrap();
+    let found = rows(&shop, &format!("SELECT name FROM traceql('{query}') ORDER BY name"));
+    let names: Value = found.iter().map(|it| it["name"].clone()).collect();
+    assert_eq!(names, json!(["GET", "GET /cart", "GET /cart", "direct", "direct"]));
+}
+
+#[test]
 fn each_peer_is_one_node_and_its_search_finds_its_calls() {
     let shop = shop_with((0..40).map(request_with_calls).collect());
     for place in ["live", "flushed"] {

@@ -104,7 +104,7 @@ impl EdgeCalls {
         }
     }
 
-    /// Returns the searches for the spans that the callee has recorded.
+    /// Returns the searches for the calls that the callee has recorded.
     fn of_callee(&self, edge: (&str, &str), has_both: bool, only_failed: bool) -> Vec<String> {
         let client = service(edge.0);
         let server = service(edge.1);
@@ -114,19 +114,24 @@ impl EdgeCalls {
             (false, false) => &[],
             _ => &[("", "")],
         };
-        // A call has failed if either side has.
-        let outcomes: &[(&str, &str)] =
-            if only_failed { &[("", FAILED), (FAILED, "")] } else { &[("", "")] };
+        let outcome = if only_failed { FAILED } else { "" };
         let mut searches = Vec::new();
         for (parent, child) in kinds {
-            for (above, below) in outcomes {
-                searches
-                    .push(format!("{{ {client}{parent}{above} }} > {{ {server}{child}{below} }}"));
+            let caller = format!("{client}{parent}");
+            let callee = format!("{server}{child}");
+            searches.push(format!("{{ {caller} }} > {{ {callee}{outcome} }}"));
+            if only_failed {
+                // A call has also failed if only its caller has. A client span then has the reason,
+                // such as a timeout. A span of another kind may have made several calls.
+                searches.push(format!(
+                    "{{ {callee} && status != error }} < {{ {caller} && kind = client{FAILED} }}"
+                ));
+                searches.push(format!("{{ {caller} && kind != client{FAILED} }} > {{ {callee} }}"));
             }
         }
         // The target of a link is in another trace, so a search cannot check its service.
         if self.has_messages {
-            searches.push(format!("{{ {server} && link:traceID != \"\"{} }}", outcomes[0].1));
+            searches.push(format!("{{ {server} && link:traceID != \"\"{outcome} }}"));
         }
         searches
     }
