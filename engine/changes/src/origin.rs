@@ -14,7 +14,7 @@ use skein_base::{error::Result, stop};
 use crate::{
     answers::{Operation, Release},
     components::{Class, Component, ends},
-    find::{Detail, Finding, error_rates},
+    find::{Detail, Finding, error_rates, slow_share},
     merge::Fault,
     releases,
     scan::{Period, TOGETHER_SECONDS, Tally},
@@ -261,6 +261,13 @@ impl<'a> Symptoms<'a> {
             let own =
                 format!("{here} of the calls ({} on other {place}s)", percent(without.share()));
             return Some(summary.replacen(&overall, &own, 1));
+        }
+        let diluted = slow_share(finding.share);
+        if matches!(self.test, Test::Slower(_)) && summary.contains(&diluted) {
+            let all = percent(finding.share);
+            let own =
+                format!("is slow in {here} of the calls on this {place} ({all} of all requests)");
+            return Some(summary.replacen(&diluted, &own, 1));
         }
         Some(format!("{summary}; {here} {symptom} on this {place}"))
     }

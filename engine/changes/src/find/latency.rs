@@ -341,9 +341,9 @@ impl<'a> Search<'a> {
         votes.retain(|vote| operation(vote) == main);
         Some(Finding {
             summary: format!(
-                "{} is slow in {} of the requests: {} instead of {}{place}{load}",
+                "{} {}: {} instead of {}{place}{load}",
                 named(&origin),
-                percent(share),
+                slow_share(share),
                 duration(after),
                 duration(before)
             ),
@@ -398,4 +398,8 @@ struct Vote<'a> {
     visit: &'a Visit,
     place: Place,
     node: usize,
+}
+
+pub(crate) fn slow_share(share: f64) -> String {
+    format!("is slow in {} of the requests", percent(share))
 }

@@ -11,7 +11,9 @@ mod waiting;
 
 use skein_base::{error::Result, stop};
 
-pub(crate) use self::{errors::error_rates, unconsumed::backlog, waiting::WAIT_NOISE_SECONDS};
+pub(crate) use self::{
+    errors::error_rates, latency::slow_share, unconsumed::backlog, waiting::WAIT_NOISE_SECONDS,
+};
 use crate::{
     answers::{IncidentKind, Operation, TimeSeries, Unit},
     rise::LARGE_FACTOR,
