@@ -371,6 +371,8 @@ test("on call: the waterfall corrects clock skew and names call targets", async 
   await page.getByRole("heading", { name: "60 % of the time goes to Book in ledger" }).waitFor();
   await page.getByRole("treegrid").getByText("rates.example").click();
   await page.getByText("All of it waiting for the response").waitFor();
+  await page.getByLabel("Find in trace").fill("RATES.example");
+  await page.locator(".find").getByText("1", { exact: true }).waitFor();
 });
 
 test("on call: a search charts errors and duration by an attribute", async () => {
@@ -774,12 +776,16 @@ test("spans are shown as they arrive, and stay where they are once one reads the
   await page.keyboard.press("j");
   await arrive("second");
   await page.getByRole("button", { name: "Show 1 new" }).waitFor();
+  await page.getByText("Paused").waitFor();
   assert.equal(await rows.getByText("second").count(), 0);
   await page.keyboard.press("Escape");
   await rows.getByText("second").waitFor();
   await page.keyboard.press("j");
   await page.keyboard.press("Enter");
   await page.waitForURL(/\/ui\/trace\//);
+  await page.goBack();
+  await rows.getByRole("row").filter({ hasText: "first" }).getByRole("cell").nth(4).click();
+  await page.getByRole("heading", { name: "first", level: 1 }).waitFor();
 });
 
 test("a row of Usage offers the rule that drops it, with its saving", async () => {

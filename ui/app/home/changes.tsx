@@ -19,6 +19,7 @@ import {
   toneOf,
   whyOf,
 } from "./incident.ts";
+import { shortId } from "./names.ts";
 
 const SHOWN = 5;
 /** The most differences of each group, and the most example traces, in one incident. "Why?" has all. */
@@ -162,7 +163,7 @@ function Change({
           {traces.length > 0 && <span>Traces</span>}
           {traces.slice(0, LISTED).map((id) => (
             <a key={id} class="link mono" href={print(go(place, "trace", {}, id))}>
-              {id.replace(/^0{16}/, "").slice(0, 8)}
+              {shortId(id)}
             </a>
           ))}
         </p>

@@ -34,21 +34,25 @@ export interface SlowTrace {
 /**
  * A root operation gets one place per ten of its traces, and at least two. So an outage can fill the list, but a rare
  * batch job cannot. Nor can traces of a single span, such as long polls.
+ *
+ * A trace counts with the duration of its root span, because clock skew stretches that of the whole trace.
  */
 export async function slowest({ from, to }: Range, signal: AbortSignal): Promise<SlowTrace[]> {
+  const inRange = `start_time >= ${time(from)} AND start_time < ${time(to)}`;
   const rows = await sql(
-    `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, duration_nanos,
-       row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id) AS nth,
+    `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, coalesce(root_nanos, duration_nanos) AS nanos,
+       row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY coalesce(root_nanos, duration_nanos) DESC NULLS LAST, trace_id) AS nth,
        count(CASE WHEN span_count > 1 THEN weight END) OVER (PARTITION BY root_service_name, root_name) / 10.0 AS places
-       FROM traces WHERE start_time >= ${time(from)} AND start_time < ${time(to)})
-     ORDER BY nth > 2 AND nth > places, duration_nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
+       FROM traces LEFT JOIN (SELECT trace_id AS root_trace, max(duration_nanos) AS root_nanos FROM spans
+         WHERE parent_span_id IS NULL AND ${inRange} GROUP BY 1) roots ON trace_id = root_trace WHERE ${inRange})
+     ORDER BY nth > 2 AND nth > places, nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
     signal,
   );
   const traces = rows.map((row): SlowTrace => {
     return {
       id: String(row.trace_id),
       start: Number(row.start_time),
-      nanos: Number(row.duration_nanos),
+      nanos: Number(row.nanos),
       service: String(row.root_service_name ?? ""),
       name: String(row.root_name ?? ""),
     };

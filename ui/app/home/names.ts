@@ -2,9 +2,16 @@
 
 import { count } from "../time.ts";
 
+export const VAGUE = /^(\/?\*+|\/|(HTTP )?(GET|POST|PUT|PATCH|DELETE|HEAD|OPTIONS)( \/?\**)?|)$/i;
+
 /** Whether many different requests have this name, as gateways give it: `/*`, `GET`, `HTTP POST`. */
 export function isVague(name: string): boolean {
-  return /^(\/?\*+|\/|(HTTP )?(GET|POST|PUT|PATCH|DELETE|HEAD|OPTIONS)( \/?\**)?|)$/i.test(name);
+  return VAGUE.test(name);
+}
+
+/** The first digits of a trace ID. A 64-bit ID is stored with 16 leading zeros. */
+export function shortId(id: string): string {
+  return id.replace(/^0{16}(?=.)/, "").slice(0, 8);
 }
 
 /** A message without the package of its class: `IllegalStateException: No instances available`. */

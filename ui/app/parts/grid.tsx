@@ -28,6 +28,8 @@ interface Props {
   kind?: (row: number) => string;
   /** The row that the keys have reached, or -1. */
   active?: number;
+  /** Is called with a click on a row, unless that follows a link or selects text. */
+  choose?: (row: number, event: MouseEvent) => void;
   /** Pixels of the visible part. */
   height: number;
   /** The column by which the rows are sorted. */
@@ -36,7 +38,7 @@ interface Props {
   sort?: (column: number) => void;
 }
 
-export function Grid({ label, columns, rows, cell, kind, active = -1, height, order, sort }: Props) {
+export function Grid({ label, columns, rows, cell, kind, active = -1, choose, height, order, sort }: Props) {
   const scroller = useRef<HTMLDivElement>(null);
   const [[top, left, width], setView] = useState([0, 0, 1200]);
   const [widths, resize] = useWidths();
@@ -69,6 +71,9 @@ export function Grid({ label, columns, rows, cell, kind, active = -1, height, or
   const seen = columns.map((_, at) => at).filter((at) => edges[at + 1] > left && edges[at] < left + width);
   const box = (at: number) => ({ left: `${edges[at]}px`, width: `${widthOf(columns[at])}px` });
   const indices = Array.from({ length: Math.max(0, last - first) }, (_, at) => first + at);
+  const click = (row: number, event: MouseEvent) => {
+    if (!(event.target as Element).closest("a") && !getSelection()?.toString()) choose?.(row, event);
+  };
   return (
     <div
       ref={scroller}
@@ -109,12 +114,14 @@ export function Grid({ label, columns, rows, cell, kind, active = -1, height, or
           ))}
         </div>
         {indices.map((row) => (
+          // biome-ignore lint/a11y/useKeyWithClickEvents: the page has the keys that move `active` and open its row.
           <div
             key={row}
             role="row"
             aria-rowindex={row + 2}
-            class={`sheet-row${row === active ? " on" : ""} ${kind?.(row) ?? ""}`}
+            class={`sheet-row${row === active ? " on" : ""}${choose ? " leads" : ""} ${kind?.(row) ?? ""}`}
             style={{ top: `${ROW + top + row * ROW - offset}px` }}
+            onClick={(event) => click(row, event)}
           >
             {seen.map((at) => (
               <span

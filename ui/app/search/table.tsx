@@ -5,6 +5,7 @@ import { type Row, sql } from "../ask/api.ts";
 import { reasonsOf, spanKey } from "../ask/errors.ts";
 import type { Term } from "../ask/rewrite.ts";
 import { attribute, equalsUntyped, isAmbiguous } from "../ask/traceql.ts";
+import { shortId } from "../home/names.ts";
 import { AddColumn } from "../parts/addcolumn.tsx";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
@@ -130,7 +131,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
   });
   const trace = plain("trace_id", "Trace", {
     tone: () => "mono quiet",
-    cell: (row) => `${String(row.trace_id).slice(0, 8)}…`,
+    cell: (row) => `${shortId(String(row.trace_id))}…`,
   });
   const ofSpans: Column<Row>[] = [
     start,

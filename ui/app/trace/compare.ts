@@ -3,9 +3,8 @@
 import { type Row, sql } from "../ask/api.ts";
 import { text } from "../ask/sql.ts";
 import { TARGET, targetOf } from "../ask/targets.ts";
-import { isVague } from "../home/names.ts";
+import { VAGUE } from "../home/names.ts";
 import { count, duration } from "../time.ts";
-import type { Spans } from "./spans.ts";
 
 /** The operations whose time on the critical path differs most are enough to explain a difference. */
 const CAUSES_MAX = 20;
@@ -35,20 +34,20 @@ export interface Pair {
 /** The trace of the page, and the ID of the other one. */
 export interface Traces {
   id: string;
-  spans: Spans;
   other: string;
 }
 
-/** The targets that both traces call under a vague name. A target that only one has may be another replica. */
-function sharedTargets({ id, spans, other }: Traces): string {
-  const names = new Set(["", ...spans.names.all.filter(isVague)]);
+/**
+ * The target of each call with a vague name. Only a `shared_callee`, which both traces call, tells operations apart.
+ * A target that only one has may be another replica.
+ */
+function callTargets({ id, other }: Traces): string {
   const over = "OVER (PARTITION BY callee)";
-  return `SELECT call_trace, call_span, callee FROM (
+  return `SELECT call_trace, call_span, callee, CASE WHEN first_trace <> last_trace THEN callee END AS shared_callee FROM (
     SELECT *, min(call_trace) ${over} AS first_trace, max(call_trace) ${over} AS last_trace FROM (
       SELECT CAST(trace_id AS VARCHAR) AS call_trace, CAST(span_id AS VARCHAR) AS call_span, min(${TARGET}) AS callee
       FROM spans WHERE trace_id IN (${text(id)}, ${text(other)}) AND kind = 'client'
-        AND name IN (${[...names].map(text).join(", ")}) GROUP BY 1, 2))
-    WHERE first_trace <> last_trace`;
+        AND regexp_like(CAST(name AS VARCHAR), ${text(`(?i)${VAGUE.source}`)}) GROUP BY 1, 2))`;
 }
 
 /** The sums of both traces by `columns` of `span_tree()`. A call with children is identified by them, not by its target. */
@@ -62,10 +61,11 @@ function sumsBy(columns: string[], traces: Traces): string {
     coalesce(sum(duration_nanos) FILTER (WHERE ${condition}), 0) AS ${side}_total,
     coalesce(sum(critical_path_nanos) FILTER (WHERE ${condition}), 0) AS ${side}_critical,
     coalesce(max(critical_path_nanos) FILTER (WHERE ${condition}), 0) AS ${side}_longest`;
-  const keys = [...columns, "CASE WHEN is_last_call THEN callee END AS target"];
-  return `SELECT ${keys.join(", ")}, ${sums("own", "is_own")}, ${sums("other", "NOT is_own")}
+  const keys = [...columns, "CASE WHEN is_last_call THEN shared_callee END AS target"];
+  const onlyTarget = "CASE WHEN count(callee) = count(*) AND min(callee) = max(callee) THEN min(callee) END";
+  return `SELECT ${keys.join(", ")}, ${onlyTarget} AS only_target, ${sums("own", "is_own")}, ${sums("other", "NOT is_own")}
   FROM (${spansOf(traces.id, true)} UNION ALL ${spansOf(traces.other, false)}) steps
-  LEFT JOIN (${sharedTargets(traces)}) calls ON step_trace = call_trace AND step_span = call_span
+  LEFT JOIN (${callTargets(traces)}) calls ON step_trace = call_trace AND step_span = call_span
   GROUP BY ${keys.map((_, at) => at + 1).join(", ")}`;
 }
 
@@ -76,9 +76,10 @@ export function pairOf(row: Row): Pair {
     critical: Number(row[`${side}_critical`]),
     longest: Number(row[`${side}_longest`]),
   });
+  const target = row.target ?? row.only_target;
   return {
     service: String(row.service ?? ""),
-    name: [row.name, row.target && targetOf(String(row.target)).name].filter(Boolean).join(" "),
+    name: [row.name, target && targetOf(String(target)).name].filter(Boolean).join(" "),
     depth: Number(row.depth ?? 0),
     own: workOf("own"),
     other: workOf("other"),

@@ -3,6 +3,7 @@
 import { useMemo, useState } from "preact/hooks";
 import { Refused, sql } from "../ask/api.ts";
 import { text } from "../ask/sql.ts";
+import { shortId } from "../home/names.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { adjust, usePlace } from "../place.ts";
 import { clock, count, duration } from "../time.ts";
@@ -48,7 +49,7 @@ async function factsOf(id: string, signal: AbortSignal) {
 }
 
 export function Compared({ colourOf, ...traces }: Props) {
-  const { spans, other } = traces;
+  const { id, other } = traces;
   const place = usePlace();
   const [isWhole, setWhole] = useState(false);
   const load = useLoad<Comparison>(
@@ -58,7 +59,7 @@ export function Compared({ colourOf, ...traces }: Props) {
       show({ ...facts, causes, pairs: [] });
       return { ...facts, causes, pairs: await pathsOf(traces, signal) };
     },
-    [spans, other],
+    [id, other],
   );
   const found = load.data;
   const pairs = found?.pairs ?? [];
@@ -68,7 +69,7 @@ export function Compared({ colourOf, ...traces }: Props) {
   return (
     <section {...marked(load, "card list compared-traces")} aria-label="Compared with another trace">
       <header>
-        {found ? <Sentence {...found.causes} /> : <h2>Compared with {other.slice(0, 8)}…</h2>}
+        {found ? <Sentence {...found.causes} /> : <h2>Compared with {shortId(other)}…</h2>}
         <span class="grow" />
         <a class="link" href={print(go(place, "trace", {}, other))}>
           Open the other trace
@@ -116,7 +117,8 @@ export function Compared({ colourOf, ...traces }: Props) {
       )}
       {found && pairs.length > rows.length && !isWhole && (
         <button class="btn more-rows" type="button" onClick={() => setWhole(true)}>
-          Show {count(pairs.length - rows.length)} minor differences
+          Show {count(pairs.length - rows.length)} minor{" "}
+          {pairs.length - rows.length === 1 ? "difference" : "differences"}
         </button>
       )}
       {rows.length === ROWS_MAX && <p class="notice quiet">Showing the first {count(ROWS_MAX)} rows.</p>}

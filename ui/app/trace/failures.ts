@@ -33,12 +33,12 @@ export async function failuresOf(id: string, spans: Spans, signal: AbortSignal):
 }
 
 /**
- * Returns the span in which the failure of the first root begins, or -1 if that root did not fail. The way leads down
+ * Returns the span in which the failure of `top` begins, or -1 if `top` did not fail. The way leads down
  * through the last failing child, because a caller that went on after an error has coped with it.
  */
-export function originOf(spans: Spans, tree: Tree): number {
-  if (spans.status[0] !== ERROR) return -1;
-  for (let span = 0; ;) {
+export function originOf(spans: Spans, tree: Tree, top = 0): number {
+  if (spans.status[top] !== ERROR) return -1;
+  for (let span = top; ;) {
     let next = -1;
     for (let child = span + 1; child < tree.after[span]; child = tree.after[child]) {
       // Spans of middleware often have no status, although the spans above and below them fail.

@@ -2,6 +2,7 @@
 
 import { useRef, useState } from "preact/hooks";
 import { type Found, hexId } from "../ask/otlp.ts";
+import { shortId } from "../home/names.ts";
 import { LoadStatus, useLoad } from "../parts/load.tsx";
 import { place } from "../place.ts";
 import { count } from "../time.ts";
@@ -103,7 +104,7 @@ function One({ link }: { link: Link }) {
       <>
         Trace{" "}
         <a class="link mono" href={hrefOf(link)} title={traceId}>
-          {traceId.slice(0, 8)}…
+          {shortId(traceId)}…
         </a>
         {other === null && <span class="quiet">, whose span is not stored</span>}
       </>

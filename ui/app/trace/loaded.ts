@@ -7,9 +7,10 @@ import { type Events, eventsOf, NO_EVENTS } from "./events.ts";
 import { type Failure, failuresOf, originOf } from "./failures.ts";
 import { type Headline, headlineOf } from "./headline.ts";
 import { type Links, linksOf, NO_LINKS } from "./links.ts";
+import { type Retries, retriesOf } from "./retries.ts";
 import { Rows } from "./rows.ts";
 import { skewedCalls } from "./skew.ts";
-import type { Spans } from "./spans.ts";
+import { ERROR, type Spans } from "./spans.ts";
 import { targetsOf } from "./targets.ts";
 import { type Tree, treeOf } from "./tree.ts";
 
@@ -22,12 +23,13 @@ export interface Loaded {
   /** Of each service the number of its colour; others are grey. */
   colours: number[];
   events: Events;
-  /** The span in which the failure of the root begins, or -1. */
+  /** The span in which the failure of the root begins, or else the first other failure. -1 if no span failed. */
   origin: number;
   failures: Map<number, Failure>;
   /** The clock offset in nanoseconds of each server span that was shifted. */
   skews: Map<number, number>;
   targets: Map<number, string>;
+  retries: Retries | null;
   links: Links;
   calls: Calls;
   /** A sentence for each of these details that the server did not give. */
@@ -50,11 +52,13 @@ export function analysed(id: string, spans: Spans, broken: string): Loaded {
     events: NO_EVENTS,
     failures: new Map(),
     targets: new Map(),
+    retries: null,
     links: NO_LINKS,
     calls: NO_CALLS,
     missing: [],
   };
-  return { id, spans, tree, rows, headline, colours, origin: originOf(spans, tree), skews, broken, ...details };
+  const origin = originOf(spans, tree, spans.status.indexOf(ERROR));
+  return { id, spans, tree, rows, headline, colours, origin, skews, broken, ...details };
 }
 
 /** Asks for the details that the first picture does not need. `show` receives the trace anew with each answer. */
@@ -74,6 +78,7 @@ export function addDetails(first: Loaded, show: (loaded: Loaded) => void, signal
   add("failures", "error messages", failuresOf(id, spans, signal));
   add("calls", "LLM calls", callsOf(id, spans, tree, signal));
   add("targets", "call targets", targetsOf(id, spans, signal));
+  add("retries", "retries", retriesOf(id, spans, tree, signal));
   add("events", "events", eventsOf(id, spans, signal));
   add("links", "links", linksOf(id, spans, signal));
 }

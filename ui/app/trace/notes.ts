@@ -1,4 +1,4 @@
-// The note at the end of a row of the waterfall: a logged warning, the model and its tokens, a link, a call target or clock skew.
+// The note at the end of a row of the waterfall: an error message, a logged warning, the model and its tokens, a link, a call target or clock skew.
 
 import { added, callsText, tokensText, UNUSED, usageText } from "../models/usage.ts";
 import { count, duration } from "../time.ts";
@@ -20,21 +20,35 @@ export interface Note {
 
 /** Returns the notes for the row of a span, which may stand for alike siblings. */
 export function notesOf(loaded: Loaded, span: number): Note[] {
-  const { tree, rows, calls, links, targets, skews, events } = loaded;
-  if (calls.sums.size + links.all.length + targets.size + skews.size + events.warnings.length === 0) return [];
+  const { tree, rows, calls, links, targets, skews, events, failures } = loaded;
+  const noted = calls.sums.size + links.all.length + targets.size + skews.size + events.warnings.length + failures.size;
+  if (noted === 0) return [];
   const isFolded = rows.members(span) > 1;
   const end = isFolded ? tree.alikeAfter[span] : tree.after[span];
   // A closed row shows the links of the spans that it hides, or nobody would find them.
   const shown = rows.isOpen(span)
     ? (links.bySpan.get(span) ?? [])
     : links.all.filter((link) => link.span >= span && link.span < end);
-  const warnedUntil = rows.isOpen(span) ? span + 1 : end;
+  const rowEnd = rows.endOf(span);
+  const warnings = events.warnings.filter((warning) => warning.span >= span && warning.span < rowEnd);
+  const failure = failureNote(loaded, span, rowEnd);
   return [
-    warningNote(events.warnings.filter((warning) => warning.span >= span && warning.span < warnedUntil)),
+    failure,
+    // The message of a failure may be that of a log record.
+    warningNote(warnings.filter(({ text }) => !text || !failure?.name.startsWith(text))),
     callNote(loaded, span, end) ?? targetNote(loaded, span, end),
     linkNote(shown),
     skewNote(skews.get(span)),
   ].filter((note) => note !== null);
+}
+
+/** The message of a failed span. A closed row without one has the first message that it hides. */
+function failureNote({ tree, failures }: Loaded, span: number, end: number): Note | null {
+  for (let at = span; at < end; at = tree.errors[at] > 0 ? at + 1 : tree.after[at]) {
+    const message = failures.get(at)?.message.trim();
+    if (message) return { kind: "error", name: message.split("\n")[0], figures: "", title: message };
+  }
+  return null;
 }
 
 function warningNote([worst, ...others]: Warning[]): Note | null {

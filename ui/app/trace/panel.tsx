@@ -11,7 +11,7 @@ import { useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
 import { place } from "../place.ts";
 import { settings } from "../settings.ts";
-import { count, duration, exact, percent } from "../time.ts";
+import { count, duration, exact } from "../time.ts";
 import { go, print } from "../url.ts";
 import { CallOfModel } from "./conversation.tsx";
 import { useFound } from "./found.ts";
@@ -20,8 +20,8 @@ import { LinksOfSpan, PointsHere } from "./linked.tsx";
 import type { Loaded } from "./loaded.ts";
 import { ERROR, isInHeading, type LogRecord, recordOf, WARN } from "./logs.ts";
 import { Long, VALUE_MAX } from "./long.tsx";
-import { CLIENT } from "./spans.ts";
 import { type Stack, stacksOf } from "./stacks.tsx";
+import { outlastedText, selfTimeText } from "./timing.ts";
 
 /** Attributes of more alike spans are not compared. */
 const COMPARED_MAX = 5000;
@@ -93,17 +93,13 @@ function Single(props: Props) {
       <Heading {...props} />
       <p class="say">
         <b>{duration(spans.duration[span])}</b>, starts at {duration(spans.start[span] - spans.from)}.{" "}
-        {share(
-          spans.kind[span] === CLIENT ? "Waiting for the response" : "Self time",
-          spans.self[span],
-          spans.duration[span],
-        )}
+        {selfTimeText(spans, span)}
         {spans.path[span] > 0 && (
           <>
             , <span class="figure">{duration(spans.path[span])}</span> of it on the critical path
           </>
         )}
-        .
+        . {outlastedText(spans, tree, span)}
       </p>
       {status && (
         <p class="say bad">
@@ -177,11 +173,6 @@ function AsSent({ attributes }: { attributes: KeyValue[] }) {
       {isOpen && <Attributes title="Message attributes" scope="span" attributes={attributes} />}
     </details>
   );
-}
-
-function share(what: string, part: number, whole: number): string {
-  if (whole <= 0) return `${what} ${duration(part)}`;
-  return part >= whole ? `All of it ${what.toLowerCase()}` : `${what} ${duration(part)} (${percent(part / whole)})`;
 }
 
 function scopeOf({ scope }: Found): KeyValue[] {

@@ -44,6 +44,12 @@ export class Rows {
     return this.open[span] === 1 && this.members(span) === 1;
   }
 
+  /** The span after the last one that the row of `span` stands for, including those that it hides. */
+  endOf(span: number): number {
+    if (this.members(span) > 1) return this.tree.alikeAfter[span];
+    return this.open[span] ? span + 1 : this.tree.after[span];
+  }
+
   hasChildren(span: number): boolean {
     return this.tree.after[span] > span + 1 || this.members(span) > 1;
   }
@@ -130,13 +136,12 @@ export class Rows {
   }
 
   private list() {
-    const { tree, all } = this;
+    const { all } = this;
     if (this.spans.length === 0) this.spans = new Uint32Array(all.length);
     let [span, row] = [0, 0];
     while (span < all.length) {
       this.spans[row++] = span;
-      if (this.folds && tree.alike[span] > 0 && !this.spread[span]) span = tree.alikeAfter[span];
-      else span = this.open[span] ? span + 1 : tree.after[span];
+      span = this.endOf(span);
     }
     this.length = row;
   }

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { problemText, sql } from "../ask/api.ts";
 import { downloadTrace } from "../ask/files.ts";
 import { text } from "../ask/sql.ts";
-import { isVague } from "../home/names.ts";
+import { isVague, shortId } from "../home/names.ts";
 import { useKeys } from "../keys.ts";
 import { Copy } from "../parts/copy.tsx";
 import { useLoad } from "../parts/load.tsx";
@@ -17,6 +17,8 @@ import type { Loaded } from "./loaded.ts";
 import type { Spans } from "./spans.ts";
 
 const HALF_HOUR_MS = 1_800_000;
+/** The duration of the whole trace is shown if it exceeds that of its root by this factor. */
+const OUTLASTING = 1.02;
 
 export function Summary({ id, spans, headline, broken }: Loaded) {
   const place = usePlace();
@@ -26,6 +28,9 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
   const end = start + (spans.to - spans.from) / 1e6;
   const around = { from: String(Math.floor(start - HALF_HOUR_MS)), to: String(Math.ceil(end + HALF_HOUR_MS)) };
   const services = spans.services.all.filter((service) => service !== "").length;
+  const whole = spans.to - spans.from;
+  // The heading names the root, and other spans may run on after it has responded.
+  const nanos = spans.orphans.includes(0) ? whole : spans.duration[0];
   const { errors, errorsOnPath } = headline;
   const where =
     errorsOnPath === 0
@@ -40,7 +45,8 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
         <h1 title={spans.labels(0)[1]}>{titleOf(spans)}</h1>
         <ul class="facts">
           <li>
-            <b>{duration(spans.to - spans.from)}</b>
+            <b>{duration(nanos)}</b>
+            {whole > nanos * OUTLASTING && `, whole trace ${duration(whole)}`}
           </li>
           <li>{clock(start, place.params.tz === "utc", true)}</li>
           <li>
@@ -58,7 +64,7 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
             </li>
           )}
           <li class="mono quiet">
-            {id.slice(0, 8)}… <Copy text={id} what="trace id" />
+            {shortId(id)}… <Copy text={id} what="trace id" />
           </li>
         </ul>
         <span class="grow" />

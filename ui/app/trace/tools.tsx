@@ -1,12 +1,10 @@
 // The tools of the waterfall: finding, zooming, and going from span to span, with the mouse and with keys.
 
-import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { sql } from "../ask/api.ts";
-import { text } from "../ask/sql.ts";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useKeys } from "../keys.ts";
-import { type Load, useLoad } from "../parts/load.tsx";
 import { adjust, step as stepTo, usePlace } from "../place.ts";
 import { count, duration } from "../time.ts";
+import { useFind } from "./find.ts";
 import { colourOf, type Loaded } from "./loaded.ts";
 import { drawMinimap } from "./minimap.ts";
 import { notesOf } from "./notes.ts";
@@ -36,10 +34,9 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
   };
   const showAll = () => zoomTo([spans.from, spans.to]);
   const [words, setWords] = useState(place.params.find ?? "");
-  const isQuery = words.trimStart().startsWith("{");
-  const named = useMemo(() => (isQuery ? null : matches(spans, words)), [spans, words]);
-  const asked = useAsked(loaded, isQuery ? words : "");
-  const found = isQuery ? (asked.state === "done" && asked.data) || null : named;
+  const found = useFind(loaded, words);
+  /** True from Enter until the matches are known. */
+  const [isSeeking, setSeeking] = useState(false);
 
   const show = () =>
     view.show({
@@ -47,13 +44,13 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
       tree,
       rows,
       colourOf: colourOf(loaded),
-      found: found?.marks ?? null,
+      found: found.marks,
       events: loaded.events.times,
       codeOf: (span) => loaded.failures.get(span)?.code ?? "",
       notesOf: (span) => notesOf(loaded, span),
     });
   // Use layout effects, or the first frame shows the rows and times of a trace that is still loading.
-  useLayoutEffect(show, [loaded, found]);
+  useLayoutEffect(show, [loaded, found.marks]);
   useLayoutEffect(() => view.zoom(...zoom), [zoom, view]);
   useEffect(() => view.focus(), [loaded.spans]);
   // The rows of the whole trace are there only now, so scroll again to the one that the reader chose.
@@ -94,6 +91,11 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
       }
     }
   };
+  useEffect(() => {
+    if (!isSeeking || (found.count === undefined && !found.problem)) return;
+    setSeeking(false);
+    next((span) => found.marks?.[span] === 1);
+  }, [isSeeking, found.count, found.problem]);
   const toggle = (isOpen: boolean) => {
     if (rows.hasChildren(selected) && rows.isOpen(selected) !== isOpen) {
       rows.toggle(selected, isOpen);
@@ -168,16 +170,17 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
           class="field find"
           onSubmit={(event) => {
             event.preventDefault();
-            if (found) next((span) => found.marks[span] === 1);
+            setSeeking(found.marks !== null);
           }}
         >
           <input
             ref={field}
             value={words}
-            placeholder="Find a name or { TraceQL }"
+            placeholder="Find text or { TraceQL }"
             aria-label="Find in trace"
             spellcheck={false}
             onInput={(event) => {
+              setSeeking(false);
               setWords(event.currentTarget.value);
               adjust({ find: event.currentTarget.value });
             }}
@@ -188,9 +191,9 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
               view.focus();
             }}
           />
-          {found ? (
+          {found.marks && !found.problem ? (
             <span class="quiet" role="status">
-              {count(found.count)}
+              {found.count === undefined ? "…" : count(found.count)}
             </span>
           ) : (
             <kbd aria-hidden="true">F</kbd>
@@ -208,9 +211,9 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
           Critical path<kbd aria-hidden="true">C</kbd>
         </button>
       </div>
-      {asked.problem && (
+      {found.problem && (
         <p class="problem" role="alert">
-          {asked.problem}
+          {found.problem}
         </p>
       )}
       <div class="map">
@@ -227,21 +230,6 @@ export function Tools({ loaded, view, selected, select }: ToolsProps) {
   );
 }
 
-/** Loads the spans of the trace that a query finds, after a pause in typing. */
-function useAsked({ id, spans }: Loaded, query: string): Load<Marked> {
-  const find = async (signal: AbortSignal) => {
-    await new Promise((go) => setTimeout(go, PAUSE_MS));
-    const rows = await sql(`SELECT span_id FROM traceql(${text(query)}) WHERE trace_id = ${text(id)}`, signal);
-    const ids = new Set(rows.map((row) => row.span_id));
-    const marks = new Uint8Array(spans.length);
-    for (let span = 0; span < spans.length; span++) marks[span] = ids.has(spans.spanId(span)) ? 1 : 0;
-    return { marks, count: marks.reduce((sum, mark) => sum + mark, 0) };
-  };
-  return useLoad((signal) => (query ? find(signal) : undefined), [spans, query]);
-}
-
-const PAUSE_MS = 150;
-
 /** A part of the trace's time as the address has it: nanoseconds since its start; empty for the whole. */
 function printZoom(spans: Spans, [from, to]: [number, number]): string {
   if (from <= spans.from && to >= spans.to) return "";
@@ -257,30 +245,4 @@ function parseZoom(spans: Spans, text = ""): [number, number] {
 function padded(spans: Spans, span: number): [number, number] {
   const pad = spans.duration[span] * 0.02 + 1;
   return [Math.max(spans.from, spans.start[span] - pad), Math.min(spans.to, spans.end(span) + pad)];
-}
-
-interface Marked {
-  marks: Uint8Array;
-  count: number;
-}
-
-/** Marks the spans whose name, service or status has all of the words; null without words. */
-function matches(spans: Spans, words: string): Marked | null {
-  const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
-  if (wanted.length === 0) return null;
-  const has = (texts: string[]) => texts.map((text) => wanted.map((word) => text.toLowerCase().includes(word)));
-  const [names, services] = [has(spans.names.all), has(spans.services.all)];
-  const marks = new Uint8Array(spans.length);
-  let found = 0;
-  for (let span = 0; span < spans.length; span++) {
-    const isError = spans.status[span] === ERROR;
-    const all = wanted.every(
-      (word, at) => names[spans.name[span]][at] || services[spans.service[span]][at] || (isError && word === "error"),
-    );
-    if (all) {
-      marks[span] = 1;
-      found++;
-    }
-  }
-  return { marks, count: found };
 }

@@ -38,7 +38,7 @@ async function findUsual(traceId: string, spans: Spans, start: number, signal: A
   if (!usual) return null;
   const found = { trace: String(usual.trace_id), start: Number(usual.start_time), nanos: Number(usual.duration_nanos) };
   if (Math.abs(spans.to - spans.from - found.nanos) < SHARE_MIN * found.nanos) return found;
-  const { pairs, apart } = await causesOf({ id: traceId, spans, other: found.trace }, signal);
+  const { pairs, apart } = await causesOf({ id: traceId, other: found.trace }, signal);
   return { ...found, causes: pairs.filter(({ longer }) => Math.abs(longer) > SHARE_MIN * apart).slice(0, NAMED) };
 }
 

@@ -319,8 +319,9 @@ export class Waterfall {
     const hasChildren = rows?.hasChildren(span) ?? false;
     to.row.hidden = false;
     to.row.dataset.span = String(span);
-    to.row.classList.toggle("found", found?.[span] === 1);
-    to.row.classList.toggle("other", found !== null && found[span] !== 1);
+    const isFound = found?.subarray(span, rows?.endOf(span) ?? span + 1).includes(1) ?? false;
+    to.row.classList.toggle("found", isFound);
+    to.row.classList.toggle("other", found !== null && !isFound);
     // In a narrow waterfall, the name takes the part of the line that the notes leave.
     to.name.style.width = this.barLeft === LEFT ? "" : `${this.barLeft - 8}px`;
     to.name.style.paddingLeft = `${LEFT + indent(spans.depth[span])}px`;

@@ -1,9 +1,10 @@
 // The sentences that say why a trace failed and where its time went, with the largest parts as a bar.
 
-import { count, percent } from "../time.ts";
+import { count, duration, percent } from "../time.ts";
 import { Findings } from "./findings.tsx";
 import type { Group } from "./headline.ts";
 import { colourOf, type Loaded } from "./loaded.ts";
+import { ERROR } from "./spans.ts";
 
 interface Props {
   loaded: Loaded;
@@ -21,18 +22,20 @@ export function Why(props: Props) {
   );
 }
 
-function Failure({ loaded: { spans, origin, failures }, select }: Props) {
+function Failure({ loaded: { spans, tree, origin, failures }, select }: Props) {
   if (origin < 0) return null;
   const failure = failures.get(origin);
   const reason = failure?.message || failure?.code;
+  const isHandled = spans.status[0] !== ERROR && origin < tree.after[0];
   return (
     <p>
-      Fails in{" "}
+      {isHandled ? "Error" : "Fails"} in{" "}
       <button class="link" type="button" onClick={() => select(origin)}>
         {spans.labels(origin).join(" ")}
       </button>
       {reason && ": "}
       {reason && <b class="bad">{reason}</b>}
+      {isHandled && <span class="quiet"> (the root span did not fail)</span>}
     </p>
   );
 }
@@ -61,10 +64,13 @@ function Shares({ loaded, select }: Props) {
   const colour = ({ span }: Group) => colourOf(loaded)(loaded.spans.service[span]);
   const [first] = groups;
   const isClear = first.path >= total / 3;
-  const isOwnTime = isClear && isRoot(first);
+  const { retries } = loaded;
+  const isPausing = retries !== null && retries.parent === first.span && retries.pauses > first.path / 2;
+  const isOwnTime = isClear && isRoot(first) && !isPausing;
   return (
     <>
       <h2>{isClear ? <Largest group={first} total={total} /> : <Several groups={groups} total={total} />}</h2>
+      <Retried loaded={loaded} select={select} />
       {isOwnTime && (
         <p class="quiet">
           Self time includes uninstrumented calls and gaps between child spans. Add spans to break it down.
@@ -91,6 +97,20 @@ function Shares({ loaded, select }: Props) {
         )}
       </div>
     </>
+  );
+}
+
+function Retried({ loaded: { spans, targets, retries }, select }: Props) {
+  if (!retries) return null;
+  const { span, times, pauses } = retries;
+  return (
+    <p>
+      <button class="link" type="button" onClick={() => select(span)}>
+        {spans.labels(span)[1]} {targets.get(span)}
+      </button>{" "}
+      was retried {times === 1 ? "once" : `${count(times)} times`}. Pauses between attempts take{" "}
+      <b>{duration(pauses)}</b> within {spans.labels(retries.parent)[1]}.
+    </p>
   );
 }
 

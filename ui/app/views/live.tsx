@@ -76,6 +76,12 @@ export function Live() {
     pause();
   };
   const traceOf = ({ span }: Match) => go(place, "trace", { span: String(span.span_id) }, String(span.trace_id));
+  const choose = (row: number, event: MouseEvent) => {
+    const trace = traceOf(shown[row]);
+    tail.active = row;
+    if (event.metaKey || event.ctrlKey || event.shiftKey) window.open(print(trace), "_blank", "noopener");
+    else open(trace);
+  };
   useKeys({
     j: () => step(1),
     k: () => step(-1),
@@ -159,7 +165,11 @@ export function Live() {
         ))}
       </section>
       <div class="facts-bar">
-        <span class={tail.state === "following" ? "pulse" : "pulse off"}>{STATES[tail.state]}</span>
+        {held && tail.state === "following" ? (
+          <span class="pulse paused">Paused</span>
+        ) : (
+          <span class={tail.state === "following" ? "pulse" : "pulse off"}>{STATES[tail.state]}</span>
+        )}
         <span class="quiet">
           {count(total)} {total === 1 ? "match" : "matches"} since {clock(tail.matches.since, utc)}
           {total > ROWS_MAX && `, of which the latest ${count(ROWS_MAX)} are listed`}
@@ -190,6 +200,7 @@ export function Live() {
             rows={shown.length}
             cell={cell}
             active={active}
+            choose={choose}
             height={620}
           />
         </section>

@@ -7,6 +7,7 @@ import { text } from "../ask/sql.ts";
 import { FlameByTime } from "../flame/bytime.tsx";
 import { merged } from "../flame/tree.ts";
 import { Flame } from "../flame/view.tsx";
+import { shortId } from "../home/names.ts";
 import { nextFrame } from "../parts/frame.ts";
 import { Tabs } from "../parts/tabs.tsx";
 import { adjust, place, rangeHere, replace, usePlace } from "../place.ts";
@@ -64,7 +65,7 @@ export function TraceView() {
     const spans = new Spans();
     setState({ kind: "loading", count: 0 });
     setSelected(-1);
-    document.title = `${id.slice(0, 8)} · Skein`;
+    document.title = `${shortId(id)} · Skein`;
     let loaded: Loaded | undefined;
     const view = new Waterfall(host.current as HTMLElement, (span) => {
       select(span);
@@ -174,7 +175,7 @@ export function TraceView() {
           </button>
         </p>
       )}
-      {loaded && vs && <Compared id={id} spans={loaded.spans} other={vs} colourOf={colourByName} />}
+      {loaded && vs && <Compared id={id} other={vs} colourOf={colourByName} />}
       {/* Without its key, Preact would reuse this element for the heading of the next trace, and drop the waterfall. */}
       <div
         key="wrap"
