@@ -186,7 +186,7 @@ export function sqlRows(
   });
 }
 
-/** A row by the names of its columns. Numbers are doubles and times are Unix milliseconds. */
+/** A row by the names of its columns. Times are Unix milliseconds. An integer that a double would round is a string. */
 export type Row = Record<string, string | number | null>;
 
 /** Sent to the window when the server warns of a statement of the page. Its `detail` is the warning. */
@@ -210,10 +210,10 @@ export function showWarning(headers: Headers, signal?: AbortSignal) {
   if (detail && !signal?.aborted) dispatchEvent(new CustomEvent(WARNED, { detail }));
 }
 
-function plain(value: unknown): string | number | null {
+export function plain(value: unknown): string | number | null {
   if (value === null || value === undefined) return null;
   if (typeof value === "number" || typeof value === "string") return value;
-  return typeof value === "bigint" ? Number(value) : String(value);
+  return typeof value === "bigint" && Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
 }
 
 /** An error in words for the reader. */

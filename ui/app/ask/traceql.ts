@@ -46,5 +46,6 @@ export function equalsUntyped(field: string, value: string): string {
 
 /** Returns true if a value could be stored as a number or a boolean, and also as a string. */
 export function isAmbiguous(value: string): boolean {
+  if (/^-?\d{19}$/.test(value)) return BigInt(value.replace("-", "")) < 2n ** 63n;
   return /^(-?\d{1,18}(\.\d+)?|true|false)$/.test(value);
 }

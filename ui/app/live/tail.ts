@@ -191,7 +191,7 @@ export class Tail {
       this.columns = columns;
       for (const text of texts.filter(Boolean)) {
         if (text.startsWith("error: ")) throw new Refused(503, text.slice("error: ".length));
-        const span = JSON.parse(text);
+        const span = parseExact(text);
         this.matches.add({ ...absent, ...span, start_time: Date.parse(span.start_time) || null }, now);
       }
       this.matches.heard(now);
@@ -224,4 +224,11 @@ function pause(ms: number): Promise<void> {
 
 async function every(ms: number, signal: AbortSignal, work: () => Promise<void>) {
   for (await pause(ms); !signal.aborted; await pause(ms)) await work();
+}
+
+/** Parses JSON. As in a row of SQL, an integer that a double would round becomes a string. */
+export function parseExact(json: string) {
+  const exact = (token: string) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token;
+  return JSON.parse(/\d{16}/.test(json) ? json.replace(/"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*/g, exact) : json);
 }

@@ -1,7 +1,7 @@
 // Suggestions for the editor. The server knows what can stand at the caret; here the attributes and
 // values of the data are added, values with how often they occur.
 
-import { json, type Row, sql } from "../ask/api.ts";
+import { json, type Row, sql, sqlRows } from "../ask/api.ts";
 import { tenant } from "../ask/request.ts";
 import { name, text, time, weighted, within } from "../ask/sql.ts";
 import { attribute, quote } from "../ask/traceql.ts";
@@ -175,9 +175,14 @@ async function values(field: string, before: string | null, range: Range, signal
   const source = before
     ? `traceql(${text(before)}, ${within(range)})`
     : `spans WHERE start_time >= ${time(range.from)} AND start_time < ${time(range.to)}`;
-  const rows = await sql(
+  // A row of `sql()` has a large integer as a string, which would be quoted.
+  const rows: Record<string, unknown>[] = [];
+  await sqlRows(
     `SELECT ${column} AS value, ${weighted()} AS spans FROM ${source}
      GROUP BY 1 ORDER BY 2 DESC LIMIT ${MOST * 10}`,
+    (table) => {
+      rows.push(...table.toArray());
+    },
     signal,
   );
   return rows

@@ -23,7 +23,11 @@ function columnsOfKind(kinds: Kind[], wanted: Kind): number[] {
 
 /** The number of different combinations of values in these columns. */
 function distinct(result: Result, columns: number[]): number {
-  const keyOf = (row: number) => JSON.stringify(columns.map((column) => result.value(row, column)));
+  const exact = (row: number, column: number) => {
+    const value = result.value(row, column);
+    return typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER ? result.text(row, column) : value;
+  };
+  const keyOf = (row: number) => JSON.stringify(columns.map((column) => exact(row, column)));
   return new Set(Array.from({ length: Math.min(result.length, ROWS_MAX) }, (_, row) => keyOf(row))).size;
 }
 
@@ -75,7 +79,7 @@ export function stepAmong(times: number[]): number {
 }
 
 export function labelOf(result: Result, row: number, columns: number[]): string {
-  return columns.map((column) => result.text(row, column) ?? "(null)").join(" · ");
+  return columns.map((column) => (result.text(row, column) ?? "(null)") || '""').join(" · ");
 }
 
 export function cutNote(result: Result, most: number): string {
