@@ -333,7 +333,7 @@ test("on call: an incident shows its impact, measure and release, and Why? keeps
     await incident.textContent(),
     /version 2\.0.*Of 100 user requests, 50 failed.*release of billing 2\.0.*web-0 in web/,
   );
-  assert.equal(await incident.locator("path").first().getAttribute("d"), "M0 100.0L2 0.0L3 0.0");
+  assert.equal(await incident.locator("path").first().getAttribute("d"), "M0 100.0M2 0.0L3 0.0");
   await page.getByRole("img", { name: "Errors over time, at most 50 %" }).waitFor();
   await incident.getByRole("link", { name: "billing", exact: true }).click();
   await page.locator(".release-marker", { hasText: "2.0" }).nth(2).waitFor();

@@ -251,4 +251,5 @@ test("a value between two gaps is a point", () => {
   assert.deepEqual(lonely([7, 0, 0, 0, 0, 0, 5, 0, 5, 0, 0, 0, 0, 0, 3]), [0, 14]);
   assert.deepEqual(lonely([0, 0, 2]), [2]);
   assert.deepEqual(lonely([0, 0]), []);
+  assert.deepEqual(lonely([1, 0, 1, 1], 1), [0]);
 });

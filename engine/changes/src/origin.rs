@@ -13,6 +13,7 @@ use skein_base::{error::Result, stop};
 
 use crate::{
     answers::{Operation, Release},
+    chart,
     components::{Class, Component, ends},
     find::{Detail, Finding, error_rates, slow_share},
     merge::Fault,
@@ -110,6 +111,7 @@ pub(crate) fn choose(
             }
         }
         blame(&mut fault, origin, visits);
+        narrow_chart(&mut fault.finding, origin, visits);
         if let Some(summary) = own.with_extent(&fault.finding, origin, visits) {
             fault.finding.summary = summary;
         }
@@ -125,6 +127,21 @@ pub(crate) fn choose(
     }
     done.extend(open.into_iter().map(|(_, fault)| fault));
     Ok(done)
+}
+
+/// Limits the chart of a slowdown to the calls of its origin while it lasts. In a step without any,
+/// the healthy calls of other pods would look like a recovery.
+fn narrow_chart<'a>(finding: &mut Finding, origin: Component<'a>, visits: &Visits<'a>) {
+    let Detail::Latency(delay) = &finding.detail else { return };
+    let is_own = |node: usize| origin.end_in(visits, node).is_some();
+    let is_part = matches!(origin.class, Class::Pod | Class::Version | Class::Node | Class::Zone);
+    if !is_part || !finding.hits.iter().any(|&node| is_own(node)) {
+        return;
+    }
+    let start = |node: usize| visits.forest.nodes[node].start();
+    let period = finding.period;
+    let calls = delay.charted.iter().filter(|it| is_own(it.0) || !period.contains(start(it.0)));
+    finding.series = chart::largest(calls.map(|it| (start(it.0), it.1)), finding.share);
 }
 
 /// Returns the finding that locates a fault. If callers give up on a slow service, their errors do

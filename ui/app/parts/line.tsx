@@ -12,7 +12,7 @@ interface Props {
 }
 
 const HEIGHT = 100;
-/** Values that are further apart are not joined. */
+/** With `hasGaps`, values that are further apart are not joined. Otherwise only neighbours are. */
 const GAP_MAX = 4;
 
 function height(value: number, most: number): string {
@@ -20,27 +20,31 @@ function height(value: number, most: number): string {
 }
 
 /** The places of values between two gaps. No line goes through them, so they are drawn as points. */
-export function lonely(values: number[]): number[] {
+export function lonely(values: number[], reach = GAP_MAX): number[] {
   const places = values.flatMap((value, at) => (value === 0 ? [] : [at]));
   return places.filter(
-    (at, number) => ![places[number - 1], places[number + 1]].some((other) => Math.abs(other - at) <= GAP_MAX),
+    (at, number) => ![places[number - 1], places[number + 1]].some((other) => Math.abs(other - at) <= reach),
   );
 }
 
 export function Line({ values, marked, kind = "slower", label, hasGaps = false }: Props) {
   const most = Math.max(...values.filter(Number.isFinite), Number.MIN_VALUE);
   const isGap = (value: number) => Number.isNaN(value) || (hasGaps && value === 0);
+  const reach = hasGaps ? GAP_MAX : 1;
   const path = (from: number, to: number) => {
     let text = "";
     let last = Number.NEGATIVE_INFINITY;
     for (let at = from; at < Math.min(to, values.length); at++) {
       if (isGap(values[at])) continue;
-      text += `${at - last > GAP_MAX ? "M" : "L"}${at} ${height(values[at], most)}`;
+      text += `${at - last > reach ? "M" : "L"}${at} ${height(values[at], most)}`;
       last = at;
     }
     return text;
   };
-  const alone = lonely(values.map((value) => (isGap(value) ? 0 : 1)));
+  const alone = lonely(
+    values.map((value) => (isGap(value) ? 0 : 1)),
+    reach,
+  );
   return (
     <svg
       class="line"

@@ -328,10 +328,12 @@ impl<'a> Search<'a> {
                 && self.times[at].ratio() >= SIZES_MIN[0].0
                 && !causes.contains(&self.cause(&self.traces[at]))
         };
-        let observations = (0..self.traces.len())
+        let charted: Vec<(usize, f64)> = (0..self.traces.len())
             .filter(|&at| !is_of_other_fault(at))
             .filter_map(|at| slowest(&at))
-            .filter_map(|visit| Some((forest.nodes[visit.node].start(), shown(visit)?.actual)));
+            .filter_map(|visit| Some((visit.node, shown(visit)?.actual)))
+            .collect();
+        let observations = charted.iter().map(|it| (forest.nodes[it.0].start(), it.1));
         let series = chart::largest(observations, share);
         let spans: Vec<usize> = votes.iter().map(|vote| vote.node).collect();
         let is_in_dependency = main_dependency(self.visits, &spans).is_some_and(|name| {
@@ -358,6 +360,7 @@ impl<'a> Search<'a> {
                 is_in_leaf,
                 is_more_frequent: frequency.is_some(),
                 spans,
+                charted,
             }),
             period: rise.episode.period,
             score: rise.episode.score,

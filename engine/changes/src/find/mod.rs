@@ -172,6 +172,8 @@ pub(crate) struct Delay {
     pub(crate) is_more_frequent: bool,
     /// Per slow call, the span that has lost the most time.
     pub(crate) spans: Vec<usize>,
+    /// The calls from which the chart is drawn, each with its seconds.
+    pub(crate) charted: Vec<(usize, f64)>,
 }
 
 impl Detail {
