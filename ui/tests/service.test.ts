@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { targetOf } from "../app/ask/targets.ts";
-import { planOf, statements } from "../app/home/data.ts";
-import { charted, groupCondition, scopedPlan } from "../app/service/data.ts";
+import { exportStatement, planOf, statements, totalsOf, UNSET } from "../app/home/data.ts";
+import { charted, groupCondition, groupLabel, scopedPlan } from "../app/service/data.ts";
 
 const FIGURES = { calls: 10, errors: 0, p50: 1, p95: 1, p99: 1 };
 
@@ -35,7 +35,9 @@ test("a group links to its spans, whatever the type of its value", () => {
   for (const [by, value, term] of [
     ["name", "7", 'name = "7"'],
     ["span.a b", "7", '(span."a b" = 7 || span."a b" = "7")'],
-    ["span.a", "", '(span.a = nil || span.a = "")'],
+    ["span.a", "", 'span.a = ""'],
+    ["span.a", UNSET, "span.a = nil"],
+    ["resource.k8s.pod.name", UNSET, "((resource.k8s.pod.name = nil && resource.service.instance.id = nil))"],
   ]) {
     assert.equal(groupCondition({ service: "s", by }, value), `resource.service.name = "s" && ${term}`);
   }
@@ -44,6 +46,21 @@ test("a group links to its spans, whatever the type of its value", () => {
 test("a pod without k8s.pod.name is named by service.instance.id", () => {
   const scope = { service: "s", by: "resource.k8s.pod.name" };
   const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope });
-  assert.ok(statement.includes("coalesce(attr('resource.k8s.pod.name'), attr('resource.service.instance.id'), '')"));
+  assert.ok(statement.includes("coalesce(attr('resource.k8s.pod.name'), attr('resource.service.instance.id'))"));
   assert.match(groupCondition(scope, "b"), /pod.name = "b" \|\| \(\S+pod.name = nil && \S+instance.id = "b"\)/);
+});
+
+test("a missing attribute and an empty string are two groups", () => {
+  const values = [null, ""].map((label) => totalsOf({ label }).name);
+  assert.deepEqual(values.map(groupLabel), ["(not set)", '""']);
+  const scope = { service: "s", by: "span.a", values };
+  const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope });
+  assert.ok(statement.includes("(coalesce(attr('span.a')) IS NULL OR coalesce(attr('span.a')) = '')"));
+});
+
+test("an export names its grouping column and has whole nanoseconds", () => {
+  const statement = (by: string) =>
+    exportStatement({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope: { service: "s", by } });
+  assert.match(statement("customer"), /^SELECT label AS "customer", calls, errors, round\(p50_nanos\)::BIGINT/);
+  assert.match(statement("errors"), /^SELECT label AS "\.errors"/);
 });

@@ -3,7 +3,7 @@
 
 import { type Changes, changes, type Incident } from "../ask/analysis.ts";
 import { problemText, type QueryName, queryName, type Row, sql } from "../ask/api.ts";
-import { sketchOf, text, time, weighted } from "../ask/sql.ts";
+import { name as column, sketchOf, text, time, weighted } from "../ask/sql.ts";
 import { FALLBACKS, oneOf, quote } from "../ask/traceql.ts";
 import { filledPart, latestPart, MINUTE_MS, overlap, series, type Volume, volume } from "../ask/volume.ts";
 import { ARRIVAL_MS, type Range, stepOf, wholeSteps } from "../time.ts";
@@ -23,6 +23,9 @@ const ROOT = "nestedSetParent < 0 && kind != client";
 const REQUEST = `kind = server || kind = consumer || (${ROOT})`;
 /** A client span without a parent is a worker's poll. Other steps lack their parent while their request still runs. */
 const IS_REQUEST = `kind IN ('server', 'consumer', 'unspecified') OR (kind <> 'client' AND parent_span_id IS NULL)`;
+
+/** The name of the group of requests that lack the attribute. The empty string is a value like any other. */
+export const UNSET = "\0";
 
 export interface Totals {
   name: string;
@@ -92,10 +95,11 @@ export const ROLLUP_COLUMNS = new Map([
 function grouping({ scope }: Plan) {
   const by = scope?.by ?? "resource.service.name";
   const attributes = [by, FALLBACKS.get(by) ?? []].flat().map((name) => `attr(${text(name)})`);
-  const key = `coalesce(${ROLLUP_COLUMNS.get(by) ?? attributes.join(", ")}, '')`;
+  const key = `coalesce(${ROLLUP_COLUMNS.has(by) ? `${ROLLUP_COLUMNS.get(by)}, ''` : attributes.join(", ")})`;
   if (!scope) return { by, key, alias: "service", where: "", filter: "" };
   const { service, values } = scope;
-  const where = ` AND ${SERVICE} = ${text(service)}${values ? ` AND ${key} IN (${values.map(text).join(", ")})` : ""}`;
+  const groups = values?.map((value) => (value === UNSET ? `${key} IS NULL` : `${key} = ${text(value)}`));
+  const where = ` AND ${SERVICE} = ${text(service)}${groups ? ` AND (${groups.join(" OR ")})` : ""}`;
   const filter = `resource.service.name = ${quote(service)}${values ? ` && ${by} =~ ${oneOf(values)}` : ""}`;
   return { by, key, alias: "label", where, filter };
 }
@@ -146,12 +150,26 @@ export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [num
   return [step(start), step(end ?? grid.to / 1000)];
 }
 
-/** Requests, errors and percentiles by service, for the reader to copy. */
+/** Requests, errors and percentiles by service, or by the groups of a scope. */
 export function servicesStatement(plan: Plan): string {
   if (!plan.isExact) return fromRollups(plan, false);
   const { key, alias, where } = grouping(plan);
   const lifetime = plan.scope && FALLBACKS.has(plan.scope.by) ? LIFETIME : "";
   return `SELECT ${key} AS ${alias}, ${COUNTS}, ${percentiles(SKETCH)}${lifetime}\nFROM ${entries(plan)}${where} GROUP BY 1`;
+}
+
+/** {@link servicesStatement} for the reader to copy: it names its grouping column, and has whole nanoseconds. */
+export function exportStatement(plan: Plan): string {
+  const { by, alias } = grouping(plan);
+  // An attribute without a scope can have the name of another column.
+  const heading = /^(calls|errors|p\d+_nanos)$/.test(by) ? `.${by}` : by;
+  const columns = [
+    plan.scope ? `${alias} AS ${column(heading)}` : alias,
+    "calls, errors",
+    ...[50, 95, 99].map((share) => `round(p${share}_nanos)::BIGINT AS p${share}_nanos`),
+    ...(plan.isExact && FALLBACKS.has(by) ? ["first_seen, last_seen, per_second"] : []),
+  ];
+  return `SELECT ${columns.join(", ")}\nFROM (${servicesStatement(plan)}) totals ORDER BY calls DESC`;
 }
 
 const SKETCH = sketchOf("duration_nanos");
@@ -219,7 +237,7 @@ export function statements(plan: Plan): string[] {
 /** Reads a row of {@link servicesStatement}. */
 export function totalsOf(row: Row): Totals {
   return {
-    name: String(row.service ?? row.label),
+    name: String(row.service ?? row.label ?? UNSET),
     calls: Number(row.calls),
     errors: Number(row.errors),
     p50: Number(row.p50_nanos),

@@ -18,6 +18,11 @@ export function markdownTable([names, ...rows]: string[][], total = rows.length)
   return total > PASTED_MAX ? `${table}\n\nThe first ${PASTED_MAX} of ${count(total)} rows.` : table;
 }
 
+/** As in the CSV of PostgreSQL, null is nothing and the empty string is `""`. */
+export function markdownCell(text: string | null): string {
+  return text === "" ? '""' : (text ?? "");
+}
+
 export async function markdown(statement: string): Promise<string> {
   const tables: Table[] = [];
   let total = 0;
@@ -27,7 +32,7 @@ export async function markdown(statement: string): Promise<string> {
   });
   const result = new Result(tables);
   const rows = Array.from({ length: Math.min(total, PASTED_MAX) }, (_, row) =>
-    result.names.map((_, column) => result.text(row, column) ?? ""),
+    result.names.map((_, column) => markdownCell(result.text(row, column))),
   );
   return markdownTable([result.names.map((name, at) => (result.hasZone(at) ? `${name} (UTC)` : name)), ...rows], total);
 }

@@ -228,7 +228,7 @@ function Value({ column, value, filter }: { column: string; value: Row[string]; 
       title={`Filter by this ${field}. Alt+click to exclude`}
       onClick={(event) => filter(terms(event.altKey))}
     >
-      {value}
+      {value === "" ? '""' : value}
     </button>
   );
 }

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import type { Release } from "../ask/analysis.ts";
 import { POD, VERSION } from "../ask/traceql.ts";
-import { type Plan, type Service, servicesStatement } from "../home/data.ts";
+import { exportStatement, type Plan, type Service, UNSET } from "../home/data.ts";
 import { plain } from "../metrics/plot.tsx";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Tabs } from "../parts/tabs.tsx";
@@ -13,8 +13,8 @@ import { adjust, open, usePlace } from "../place.ts";
 import { columns } from "../search/complete.ts";
 import { duration, percent } from "../time.ts";
 import { change } from "../url.ts";
-import { breakdownOf, isGroupable, type Source } from "./data.ts";
-import { GroupTable, NOT_SET } from "./table.tsx";
+import { breakdownOf, groupLabel, isGroupable, type Source } from "./data.ts";
+import { GroupTable } from "./table.tsx";
 
 const PRESETS: [string, string][] = [
   ["resource.service.name", "Total"],
@@ -45,12 +45,12 @@ export function Breakdown({ source, service, releases }: { source: Source; servi
       )}
       {data && (
         <>
-          {data.groups.rows.length === 1 && data.groups.rows[0].name === "" && (
+          {data.groups.rows.length === 1 && data.groups.rows[0].name === UNSET && (
             <p class="notice">No request of this service has a value for {by}.</p>
           )}
           {data.series.length > 0 && <Charts plan={data.plan} series={data.series} releases={releases} />}
           <GroupTable label="Breakdown, table" groups={data.groups} lines={data.series.map(({ name }) => name)} />
-          <Take statement={() => servicesStatement(data.groups.plan)} name="requests" />
+          <Take statement={() => exportStatement(data.groups.plan)} name="requests" />
         </>
       )}
     </section>
@@ -112,7 +112,7 @@ function Charts({
         stepMs={stepMs}
         drawnAt="middle"
         lines={series.map((group) => ({
-          name: group.name || NOT_SET,
+          name: groupLabel(group.name),
           values: Float64Array.from(times, (_, at) => value(group, at)),
         }))}
         markers={releases.map(({ time, version }) => ({ ms: time * 1000, label: version }))}

@@ -13,6 +13,7 @@ import {
   servicesStatement,
   type Totals,
   totalsOf,
+  UNSET,
 } from "../home/data.ts";
 import { COLOURED } from "../parts/timeplot.tsx";
 import type { Range } from "../time.ts";
@@ -87,13 +88,19 @@ export async function breakdownOf(source: Source, scope: Scope, signal: AbortSig
   return { groups, plan, series };
 }
 
+/** The label of a group in tables and charts. */
+export function groupLabel(value: string): string {
+  return value === UNSET ? "(not set)" : value || '""';
+}
+
 /** The condition for the spans of a group. */
 export function groupCondition({ service, by }: Scope, value: string): string {
   const [, scope = "", key] = /^(?:(span|resource)\.)?(.*)$/s.exec(by) ?? [];
   const field = attribute(scope, key);
-  const has = (field: string) => (value === "" ? `(${field} = nil || ${field} = "")` : equalsUntyped(field, value));
+  const has = (field: string) => (value === UNSET ? `${field} = nil` : equalsUntyped(field, value));
   const fallback = FALLBACKS.get(by);
-  const term = fallback ? `(${field} = ${quote(value)} || (${field} = nil && ${has(fallback)}))` : has(field);
+  const own = value === UNSET ? "" : `${field} = ${quote(value)} || `;
+  const term = fallback ? `(${own}(${field} = nil && ${has(fallback)}))` : has(field);
   return `resource.service.name = ${quote(service)} && ${by === "name" ? `name = ${quote(value)}` : term}`;
 }
 

@@ -10,9 +10,8 @@ import { lineColour } from "../parts/timeplot.tsx";
 import { usePlace } from "../place.ts";
 import { count, duration, percent, period } from "../time.ts";
 import { go, print } from "../url.ts";
-import { GROUPS_MAX, type Groups, groupQuery } from "./data.ts";
+import { GROUPS_MAX, type Groups, groupLabel, groupQuery } from "./data.ts";
 
-export const NOT_SET = "(not set)";
 const SHOWN = 15;
 
 interface Props {
@@ -51,7 +50,7 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
       cell: ({ name, seen }) => (
         <a class="cover" href={search(groupQuery(plan, scope, name))}>
           {lines.includes(name) && <i class="dot" style={{ background: lineColour(lines.indexOf(name)) }} />}
-          <Name text={name || NOT_SET} />
+          <Name text={groupLabel(name)} />
           {seen && seen.from === newest && <span class="quiet"> newest</span>}
         </a>
       ),

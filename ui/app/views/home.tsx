@@ -6,11 +6,11 @@ import { Changes } from "../home/changes.tsx";
 import { Charts } from "../home/charts.tsx";
 import {
   askAll,
+  exportStatement,
   firstTrace,
   type Overview,
   overviewRange,
   refreshMs,
-  servicesStatement,
   type Table,
 } from "../home/data.ts";
 import { Ask, Errors, Slowest } from "../home/side.tsx";
@@ -120,7 +120,7 @@ function Cost({ name, table, part }: { name: QueryName; table: Table; part?: str
         {part && `Requests and percentiles are estimated from rollups. The critical path covers only ${part}.`}
       </span>
       <Take
-        statement={() => servicesStatement(table)}
+        statement={() => exportStatement(table)}
         rule={async () => (await loadMore()).changesRule()}
         name="services"
       />

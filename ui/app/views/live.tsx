@@ -123,7 +123,7 @@ export function Live() {
       );
     }
     const value = span[attributes[column - 5]];
-    return value === undefined ? <i class="quiet">not loaded</i> : String(value ?? "–").slice(0, 200);
+    return value === undefined ? <i class="quiet">not loaded</i> : String(value ?? "–").slice(0, 200) || '""';
   };
   const last = (values: number[]) => values.slice(-10).reduce((sum, value) => sum + value, 0) / 10;
   return (

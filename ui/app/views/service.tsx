@@ -4,7 +4,7 @@ import { useEffect } from "preact/hooks";
 import { changes, type Incident } from "../ask/analysis.ts";
 import { quote, VERSION } from "../ask/traceql.ts";
 import { Changes } from "../home/changes.tsx";
-import { overviewRange, planFor, refreshMs, withFilled } from "../home/data.ts";
+import { overviewRange, planFor, refreshMs, UNSET, withFilled } from "../home/data.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
 import { Zoomed } from "../parts/shown.tsx";
@@ -112,7 +112,7 @@ interface Props {
 
 function Versions({ source, service }: Props) {
   const load = useLoad((signal) => groupsOf(source, { service, by: VERSION }, signal), [source]);
-  const isUnset = load.data?.rows.length === 1 && load.data.rows[0].name === "";
+  const isUnset = load.data?.rows.length === 1 && load.data.rows[0].name === UNSET;
   return (
     <section {...marked(load, "card list")} aria-label="Versions">
       <header>
