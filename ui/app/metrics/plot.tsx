@@ -14,11 +14,12 @@ import { LONGEST, printBox } from "../search/data.ts";
 import { Nothing } from "../search/nothing.tsx";
 import { keepResult } from "../search/result.ts";
 import { fieldOf } from "../search/text.ts";
-import { count, duration, type Range, stepOf } from "../time.ts";
+import { clock, count, duration, type Range, stepOf } from "../time.ts";
 import { go, type Place, print } from "../url.ts";
 import { chartOf, windowOf } from "./alert.ts";
 import { keysOf } from "./colours.ts";
 import { type Exemplar, keyOf, overall, type Series, withoutGaps } from "./data.ts";
+import { byTotal, endedAt, rankingOf } from "./legend.ts";
 import { stepMsOf, stepsNote, withFirstStep } from "./steps.ts";
 
 const EXEMPLARS = 60;
@@ -70,12 +71,20 @@ export function MetricsPlot(props: Props) {
         : undefined,
     [answer, load.state],
   );
-  useLayoutEffect(() => report?.(!answer || answer.buckets ? [] : keysOf(answer.series)), [answer]);
+  const ranking = rankingOf(query);
+  const ordered = useMemo(
+    () =>
+      answer && ranking && totals.data && !answer.buckets
+        ? byTotal(answer.series, totals.data, ranking)
+        : answer?.series,
+    [answer, ranking, totals.data],
+  );
+  useLayoutEffect(() => report?.(!ordered || answer?.buckets ? [] : keysOf(ordered)), [ordered]);
   if (edit && load.problem?.includes("parse error at")) return null;
-  if (!answer) return <LoadStatus load={load} />;
+  if (!answer || !ordered) return <LoadStatus load={load} />;
   const { times, buckets } = answer;
-  const keys = keysOf(answer.series);
-  const series = answer.series.map((one, rank) => ({
+  const keys = keysOf(ordered);
+  const series = ordered.map((one, rank) => ({
     ...one,
     colour: colours ? (colours.get(keys[rank]) ?? COLOURED) : rank,
   }));
@@ -131,12 +140,22 @@ export function MetricsPlot(props: Props) {
         <p class="chart-note">{stepsNote(times, range, stepMs, Date.now(), utc)}</p>
       )}
       {answer.note && <p class="chart-note quiet">{answer.note}</p>}
+      {ranking && !buckets && (
+        <p class="chart-note">
+          {ranking} selects series in each step, so the chart can have more than you asked for. Those that it selects
+          over the whole range are listed first, and only they have a value for it.
+        </p>
+      )}
       {!buckets && (
         <SeriesTable
           series={series}
           totals={totals}
           isCount={isCount}
           alerted={times.indexOf(alert)}
+          ended={({ values }) => {
+            const time = endedAt(values, times, stepMs, Math.min((answer.shown ?? range).to, Date.now()));
+            return time === undefined ? "" : clock(time, utc);
+          }}
           query={answer.search}
           show={show}
           mark={mark}
@@ -190,13 +209,15 @@ interface TableProps {
   isCount: boolean;
   /** The step that ends at the alert, or -1. */
   alerted: number;
+  /** The time of the last sample of a series that ends before the chart does, or empty. */
+  ended: (line: Line) => string;
   query: string;
   show: (value: number) => string;
   mark: (rank: number) => void;
   place: Place;
 }
 
-function SeriesTable({ series, totals, isCount, alerted, query, show, mark, place }: TableProps) {
+function SeriesTable({ series, totals, isCount, alerted, ended, query, show, mark, place }: TableProps) {
   const figure = (key: string, name: string, of: (line: Line) => number | undefined): Column<Line> => {
     const value = (line: Line) => {
       const figure = of(line);
@@ -204,6 +225,7 @@ function SeriesTable({ series, totals, isCount, alerted, query, show, mark, plac
     };
     return { key, name, isNumber: true, value, cell: (line) => (value(line) === null ? "–" : show(value(line) ?? 0)) };
   };
+  const last = figure("last", "Last", ({ values }) => withoutGaps(values).at(-1));
   const rank = new Map(series.map((one, at) => [one, at]));
   const columns: Column<Line>[] = [
     {
@@ -218,7 +240,15 @@ function SeriesTable({ series, totals, isCount, alerted, query, show, mark, plac
       ),
     },
     ...(alerted >= 0 ? [figure("alert", "At alert", ({ values }) => values[alerted])] : []),
-    figure("last", "Last", ({ values }) => withoutGaps(values).at(-1)),
+    {
+      ...last,
+      cell: (line) => (
+        <>
+          {last.cell(line)}
+          {ended(line) && <span class="quiet"> at {ended(line)}</span>}
+        </>
+      ),
+    },
     figure("overall", isCount ? "Total in range" : "Whole range", (line) =>
       totals.state === "done" ? totals.data?.get(keyOf(line)) : undefined,
     ),
