@@ -15,11 +15,13 @@ const DURATION_FIELD = /^((span:|trace:)?duration|traceDuration|event:timeSinceS
 const OPERAND = /^(nil|(span|resource)\.[\w.]+)$/;
 const KEY = /[A-Za-z_.][\w.:-]*/.source;
 const OPERATOR = /[=!]~|[=!<>]=|[=<>]/.source;
-/** A value without quotes may have spaces, as in `name = GET /cart`. It ends before the next pair. */
-const VALUE = /"(?:[^"\\]|\\.)*"|[^\s"~=<>&|][^"&|]*?/.source;
+const QUOTED = /"(?:[^"\\]|\\.)*"/.source;
+const VALUE = String.raw`${QUOTED}|[^\s"~=<>&|][^\s"&|]*?`;
+/** The words between a value and the next pair: a text to look for, or the rest of the value, as in `name = GET /cart`. */
+const WORDS = String.raw`\s+(?:${QUOTED}|[^\s"&|][^"&|]*?)`;
 const SEPARATOR = String.raw`\s*(?:&&|\|\|)\s*|\s+(?:and|or)\s+|,?\s+`;
 const PAIR = new RegExp(
-  String.raw`^(${KEY})\s*(${OPERATOR})\s*(${VALUE})($|(?:${SEPARATOR})(?=${KEY}\s*(?:${OPERATOR})))`,
+  String.raw`^(${KEY})\s*(${OPERATOR})\s*(${VALUE})(${WORDS})??($|(?:${SEPARATOR})(?=${KEY}\s*(?:${OPERATOR})))`,
   "i",
 );
 const TEXT_AND_PAIRS = new RegExp(String.raw`^([^=<>]+?)\s+((?:service|${FIELD.source})\s*(?:${OPERATOR}).*)$`);
@@ -54,8 +56,8 @@ function textWithConditions(typed: string): string | undefined {
 function conditionsOf(typed: string): string | undefined {
   let [conditions, rest] = ["", typed];
   for (;;) {
-    const [pair, key, operator, value, separator] = PAIR.exec(rest) ?? [];
-    const condition = pair && conditionOf(key, operator === "==" ? "=" : operator, value);
+    const [pair, key, operator, value, words, separator] = PAIR.exec(rest) ?? [];
+    const condition = pair && pairOf(key, operator === "==" ? "=" : operator, value, words);
     if (!condition) return undefined;
     conditions += condition;
     rest = rest.slice(pair.length);
@@ -70,14 +72,42 @@ export function fieldOf(key: string): string {
   return WHOLE_FIELD.test(key) ? key : attribute(EVENT_KEY.test(key) ? "event" : "", key);
 }
 
+/** Translates a pair and the words after it. */
+function pairOf(key: string, operator: string, value: string, words = ""): string | undefined {
+  const text = words.trim();
+  const first = conditionOf(key, operator, text ? value.replace(/,$/, "") : value);
+  if (!text) return first;
+  if (DURATION_FIELD.test(key) && /^([nuµm]?s|m|h)$/.test(text)) return conditionOf(key, operator, value + text);
+  const withText = first && `(${first} && contains(${quote(unquoted(text.replace(/^and\s+/i, "")))}))`;
+  const isOneWord = ENUM_FIELD.test(key) || DURATION_FIELD.test(key) || isCodeKey(key) || /[<>]/.test(operator);
+  // Arithmetic is left to TraceQL.
+  if (isOneWord) return /^[-+*/%^]\s/.test(text) ? undefined : withText;
+  if (value.startsWith('"') || text.startsWith('"') || (key === "service" && operator !== "=")) return withText;
+  const whole = conditionOf(key, operator, value + words);
+  // Most span names have a space. Of any other value, only the spans can tell where it ends.
+  return operator !== "=" || /^(span:)?name$/.test(key) ? whole : `(${withText} || ${whole})`;
+}
+
+function isCodeKey(key: string): boolean {
+  return key === "status" || HTTP_STATUS_KEYS.some((known) => fieldOf(key).endsWith(`.${known}`));
+}
+
 function conditionOf(key: string, operator: string, value: string): string | undefined {
   const field = fieldOf(key);
   const term = (operand: string) => `${field} ${operator} ${operand}`;
   const bare = unquoted(value);
-  const isCode = key === "status" || HTTP_STATUS_KEYS.some((known) => field.endsWith(`.${known}`));
+  const isCode = isCodeKey(key);
+  const fields = key === "status" ? HTTP_STATUS_FIELDS : [field];
+  if (isCode && /^[1-5]xx$/i.test(bare) && /^!?=$/.test(operator)) {
+    const digit = Number(bare[0]);
+    const inClass = (field: string) =>
+      operator === "="
+        ? `(${field} >= ${digit}00 && ${field} <= ${digit}99) || ${field} =~ "${digit}.."`
+        : `${field} < ${digit}00 || ${field} > ${digit}99 || ${field} !~ "${digit}.."`;
+    return `(${fields.map(inClass).join(" || ")})`;
+  }
   if (isCode && /^\d{3}$/.test(bare) && !operator.endsWith("~")) {
     // Some SDKs send the code as a string. Strings of three digits have the same order as their numbers.
-    const fields = key === "status" ? HTTP_STATUS_FIELDS : [field];
     return `(${fields.map((field) => `${field} ${operator} ${bare} || ${field} ${operator} "${bare}"`).join(" || ")})`;
   }
   if (ENUM_FIELD.test(key)) return term(bare.toLowerCase());
@@ -87,6 +117,13 @@ function conditionOf(key: string, operator: string, value: string): string | und
   // `List<String>` is a text.
   if (/[<>]/.test(operator)) return /^(-?\.?\d[\w.µ]*|".*")$/.test(value) ? term(value) : undefined;
   return isAmbiguous(bare) ? `(${term(bare)} || ${term(string)})` : term(string);
+}
+
+/** Returns a hint if a query compares a duration with a number that has no unit. */
+export function unitHint(query: string): string | undefined {
+  const comparison = /(?<![\w.])(?:duration|traceDuration|timeSinceStart)\s*[<>=!]+\s*([1-9][\d.]*|0\.\d+)\s*[})&|]/;
+  const number = comparison.exec(query.replace(new RegExp(QUOTED, "g"), ""))?.[1];
+  return number && `The duration ${number} has no unit, so it means nanoseconds. Add one, as in ${number}ms.`;
 }
 
 function unquoted(typed: string): string {
