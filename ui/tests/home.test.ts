@@ -179,7 +179,7 @@ test("the figures of a pod's incident are labelled as those of all pods", () => 
 test("the latency of a canary is named as its own", () => {
   const origin = { ...outage.origin, type: "version", name: "2.0" } as const;
   const canary: Incident = { ...outage, origin, kind: "latency", unit: "seconds", before: 0.05, after: 0.6 };
-  assert.equal(figuresText(canary), "Latency excluding callees, version 2.0: 600 ms (was 50 ms)");
+  assert.equal(figuresText(canary), "Latency excluding other services, version 2.0: 600 ms (was 50 ms)");
   // The server's error ratio is that of the whole service. Its summary has the canary's own.
   assert.equal(figuresText({ ...outage, origin }), "Errors, all versions: 85 % (was 1 %)");
 });

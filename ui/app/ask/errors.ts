@@ -25,8 +25,14 @@ export const CODES: CodeAttribute[] = [
   ["error.type", (value) => value],
 ];
 
-/** SQL for the code of a span as `key=value`. It is null if the span has none. */
-export const CODE = `coalesce(${CODES.map(([key]) => `${text(`${key}=`)} || attr(${text(`span.${key}`)})`).join(", ")})`;
+/** Returns the attributes whose codes are shown like those of `key`, such as the old and the new name of the HTTP status. */
+export function synonymsOf(key: string): string[] {
+  const shown = new Map(CODES.map(([key, show]) => [key, show("1")]));
+  return [...shown.keys()].filter((other) => shown.get(other) === shown.get(key));
+}
+
+/** SQL for the code of a span as `key=value`, with the first of the key's synonyms. It is null if the span has none. */
+export const CODE = `coalesce(${CODES.map(([key]) => `${text(`${synonymsOf(key)[0]}=`)} || attr(${text(`span.${key}`)})`).join(", ")})`;
 
 export interface Code {
   key: string;

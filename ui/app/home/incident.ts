@@ -9,7 +9,7 @@ import { number, rate } from "./names.ts";
 
 const KINDS: Record<Incident["kind"], string> = {
   errors: "Errors",
-  latency: "Latency excluding callees",
+  latency: "Latency excluding other services",
   repeated_calls: "Repeated calls",
   waiting: "Wait time",
   missing_calls: "Missing calls",

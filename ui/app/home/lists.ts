@@ -2,7 +2,7 @@
 // all spans of its time, so the caller bounds that time.
 
 import { type Row, sql } from "../ask/api.ts";
-import { CODE, codeOf, eventText, explainingEvents } from "../ask/errors.ts";
+import { CODE, codeOf, eventText, explainingEvents, synonymsOf } from "../ask/errors.ts";
 import type { Term } from "../ask/rewrite.ts";
 import { text, time, weighted, within } from "../ask/sql.ts";
 import { equalsUntyped } from "../ask/traceql.ts";
@@ -104,7 +104,10 @@ function failureOf(row: Row): Failure {
     texts[column] = only ?? row[column].replaceAll("{*}", "…");
   }
   const code = codeOf(row.code);
-  if (code) terms.push(equalsUntyped(`span.${code.key}`, code.value));
+  if (code) {
+    const conditions = synonymsOf(code.key).map((key) => equalsUntyped(`span.${key}`, code.value));
+    terms.push(`(${conditions.join(" || ")})`);
+  }
   const reason = String(texts.message || eventText(texts) || code?.text || "(no message)");
   return { service, reason, terms, spans: Number(row.spans) };
 }

@@ -27,6 +27,11 @@ export function serviceOf(query: string): string {
   return /resource\.service\.name = "((?:[^"\\]|\\.)*)"/.exec(query)?.[1] ?? "";
 }
 
+/** Returns true if a difference is in an attribute of the spans that `query` lists, and not of another service. */
+export function isOwnAttribute({ key, service }: { key: string; service: string | null }, query: string): boolean {
+  return /^(span|resource)\.[^"]*$/.test(key) && (service ?? "") === serviceOf(query);
+}
+
 /** The columns that the reader chose for a service, as they stand in the address. */
 export function keptColumns(service: string): string {
   return service && remembered(`columns.${service}`);

@@ -9,7 +9,7 @@ import { place } from "../place.ts";
 import { clock, count, type Range } from "../time.ts";
 import { change, print } from "../url.ts";
 import { baselineOf } from "./baseline.ts";
-import { serviceOf } from "./columns.ts";
+import { isOwnAttribute, serviceOf } from "./columns.ts";
 import { type Box, comparisonOf, narrowed } from "./data.ts";
 import { ExtraTime, Group } from "./differences.tsx";
 
@@ -40,8 +40,7 @@ export function Comparison({ query, range, box, found }: ComparisonProps) {
   );
   const answer = load.data;
   useLayoutEffect(() => {
-    const isColumn = ({ group, key, service }: Difference) =>
-      group === "common" && /^(span|resource)\.[^"]*$/.test(key) && [service, ""].includes(serviceOf(query));
+    const isColumn = (difference: Difference) => difference.group === "common" && isOwnAttribute(difference, query);
     if (answer) found([...new Set(answer.differences.filter(isColumn).map(({ key }) => key))].slice(0, COLUMNS));
   }, [answer]);
   const follow = ({ service }: Difference, term: Term, params: Record<string, string> = {}) => {
