@@ -175,6 +175,13 @@ fn write_csv(
     let mut out = out.0.lock();
     let mut is_quoted = false;
     let mut start = 0;
+    let nulls: Vec<_> = batch.columns().iter().map(|column| column.logical_nulls()).collect();
+    let heading_cells = if has_header { nulls.len() } else { 0 };
+    let is_null = |cell_number: usize| {
+        let Some(value) = cell_number.checked_sub(heading_cells) else { return false };
+        nulls[value % nulls.len()].as_ref().is_some_and(|it| it.is_null(value / nulls.len()))
+    };
+    let mut cell_number = 0;
     for (at, &byte) in lines.iter().enumerate() {
         is_quoted ^= byte == b'"';
         if is_quoted || !matches!(byte, b',' | b'\n') {
@@ -182,14 +189,19 @@ fn write_csv(
         }
         // Arrow's writer has quoted every cell that has a quote.
         let cell = &lines[start..at];
-        let needs_quotes =
-            !cell.starts_with(b"\"") && cell.iter().any(|&it| matches!(it, b';' | b'\t'));
+        let needs_quotes = match cell {
+            // As in PostgreSQL, quotes tell an empty string from null.
+            [] => !is_null(cell_number),
+            [b'"', ..] => false,
+            _ => cell.iter().any(|&it| matches!(it, b';' | b'\t')),
+        };
         let quote = needs_quotes.then_some(b'"');
         out.extend(quote);
         out.extend_from_slice(cell);
         out.extend(quote);
         out.push(byte);
         start = at + 1;
+        cell_number += 1;
     }
     Ok(())
 }
@@ -378,6 +390,17 @@ mod tests {
             || vec![Field::new("a", DataType::Int64, true), Field::new("a", DataType::Utf8, true)];
         check(RowFormat::Json, twice(), "two columns are named a: rename one of them with AS");
         check(RowFormat::Parquet, twice(), "two columns are named a");
+    }
+
+    #[test]
+    fn csv_tells_an_empty_string_from_null() {
+        let names: DictionaryArray<Int32Type> = [Some(""), None].into_iter().collect();
+        let notes = StringArray::from(vec![None, Some("")]);
+        let columns: [(&str, ArrayRef); 2] = [("name", Arc::new(names)), ("note", Arc::new(notes))];
+        let batch = RecordBatch::try_from_iter(columns).unwrap();
+        let mut writer = RowWriter::new(RowFormat::Csv, &batch.schema()).unwrap();
+        let csv = [writer.write(&batch).unwrap(), writer.write(&batch.slice(1, 1)).unwrap()];
+        assert_eq!(String::from_utf8(csv.concat()).unwrap(), "name,note\n\"\",\n,\"\"\n,\"\"\n");
     }
 
     #[test]
