@@ -70,7 +70,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         output::print(&transcript(&decoded(&body)?, screen, "--all shows them whole"))?;
     } else {
         let open = format!("Read one with: {} conversation ID{server}", shell::program());
-        output::print(&list(&decoded(&body)?, screen, &open))?;
+        output::print(&list(&decoded(&body)?, screen, "raise --limit", &open))?;
     }
     Ok(ExitCode::SUCCESS)
 }

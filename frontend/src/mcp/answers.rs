@@ -59,7 +59,8 @@ pub(super) async fn answer(api: &Api<'_>, call: Call) -> Result<Vec<String>, Str
         Call::Trace(id) => of_trace(api, id).await?,
         Call::Conversations(request) => {
             let open = "Pass one as the id to read it.";
-            conversations::list(&api.json(*request).await?, Screen::PLAIN, open)
+            let more = "narrow start and end, or query the table llm_calls";
+            conversations::list(&api.json(*request).await?, Screen::PLAIN, more, open)
         }
         Call::Conversation(request, page) => return of_conversation(api, *request, page).await,
         Call::Sql(statement) => rows::table(api, statement).await?,

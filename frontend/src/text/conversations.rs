@@ -29,12 +29,17 @@ pub(super) fn usage(totals: &Totals) -> String {
         let output = if parts.is_empty() { count(output, "token") } else { grouped(output) };
         parts.push(format!("{output} out"));
     }
-    if let Some(cost) = totals.cost {
-        let is_whole = totals.calls_without_counts + totals.calls_without_price == 0;
-        parts.push(format!("cost {}{}", if is_whole { "" } else { "at least " }, number(cost)));
-    }
+    parts.extend(cost(totals, "at least ").map(|cost| format!("cost {cost}")));
     parts.extend(gaps(totals));
     parts.join(", ")
+}
+
+/// Returns the cost without an exponent. It begins with `at_least` if the sum leaves out calls.
+fn cost(totals: &Totals, at_least: &str) -> Option<String> {
+    let rounded = number(totals.cost?);
+    let plain = rounded.parse::<f64>().map_or(rounded, |cost| cost.to_string());
+    let is_whole = totals.calls_without_counts + totals.calls_without_price == 0;
+    Some(format!("{}{plain}", if is_whole { "" } else { at_least }))
 }
 
 /// Says how many calls the sums leave out. Without any price, no cost is expected.
@@ -60,8 +65,9 @@ fn errors<'a>(totals: &Totals, calls: impl Iterator<Item = &'a Call>) -> String 
     facts(failures.into_iter().filter(|(n, _)| *n > 0).map(|(n, what)| count(n, what)))
 }
 
-/// Returns the list as a table. `open` tells the reader how to open one conversation.
-pub fn list(answer: &Conversations, screen: Screen, open: &str) -> String {
+/// Returns the list as a table. `more` tells the reader how to see further conversations, and `open` how to
+/// open one.
+pub fn list(answer: &Conversations, screen: Screen, more: &str, open: &str) -> String {
     if answer.conversations.is_empty() {
         return "no calls of models in this time range\n".to_owned();
     }
@@ -80,7 +86,7 @@ pub fn list(answer: &Conversations, screen: Screen, open: &str) -> String {
     let rows = answer.conversations.iter().map(|it| {
         vec![
             clean(&it.id),
-            it.totals.cost.map(number).unwrap_or_default(),
+            cost(&it.totals, "≥ ").unwrap_or_default(),
             it.totals.input_tokens.map(grouped).unwrap_or_default(),
             it.totals.output_tokens.map(grouped).unwrap_or_default(),
             grouped(it.turns),
@@ -102,7 +108,7 @@ pub fn list(answer: &Conversations, screen: Screen, open: &str) -> String {
     if totals.cost.is_none() {
         notes.push("No call has a price in llm.prices, so the order is by tokens.".to_owned());
     }
-    notes.extend(answer.has_more.then(|| "There are more: raise the limit.".to_owned()));
+    notes.extend(answer.has_more.then(|| format!("There are more: {more}.")));
     notes.push(open.to_owned());
     let _ = writeln!(out, "\n{}", screen.dim(&notes.join("\n")));
     out

@@ -73,9 +73,12 @@ fn a_conversation_is_read_from_start_to_end_and_says_what_its_sums_lack() {
     for _ in ["live", "flushed"] {
         let list = in_window(&shop, &["conversation"]);
         let lines: Vec<&str> = list.lines().collect();
-        assert!(lines[1].starts_with(ID) && lines[1].contains(" 3.1 "), "{list}");
+        assert!(lines[1].starts_with(ID) && lines[1].contains(" ≥ 3.1 "), "{list}");
         assert!(lines[2].starts_with(&alone) && lines[2].contains(" 0.12 "), "{list}");
         assert!(list.contains("too low: they have 1 call without token counts"), "{list}");
+        assert!(!lines[2].contains('≥'), "{list}");
+        let first = in_window(&shop, &["conversation", "--limit", "1"]);
+        assert!(first.contains("There are more: raise --limit."), "{first}");
 
         let text = stdout(&run(&shop, &["conversation", ID]));
         let sums = "2 turns, 3 calls, 1 failed call, 1 failed tool, 12,000 tokens in (10,000 cached), \
@@ -109,6 +112,16 @@ fn a_conversation_is_read_from_start_to_end_and_says_what_its_sums_lack() {
     shop.check("/api/conversations", &[("limit", "1001")], 400, "invalid limit");
     let first = [("start", "2023-11-14T22:00:00Z"), ("limit", "1")];
     assert_eq!(shop.json("/api/conversations", &first)["hasMore"], true);
+}
+
+#[test]
+fn a_tiny_cost_has_no_exponent() {
+    let price = json!({ "model": "small.*", "input": 0.17, "output": 0 });
+    let shop = empty_shop(json!({ "llm": { "prices": [price] } }));
+    let reply = json!({ "usage": { "prompt_tokens": 100, "completion_tokens": 10 } });
+    shop.send(&otlp::request("agent", vec![chat(1, 1, &["Hello"], Some(reply))]));
+    let list = in_window(&shop, &["conversation"]);
+    assert!(list.contains(" 0.000017 "), "{list}");
 }
 
 #[test]
