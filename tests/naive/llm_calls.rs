@@ -339,6 +339,57 @@ fn conditions_filter_calls_and_do_not_make_others() {
     );
 }
 
+#[test]
+fn a_sub_agent_belongs_to_the_conversation_that_has_started_it() {
+    let named = |operation: &str, id: &str| {
+        [(OPERATION, text(operation)), ("gen_ai.conversation.id", text(id))]
+    };
+    let call = |model: &str, id: &str| [(MODEL, text(model)), ("gen_ai.conversation.id", text(id))];
+    let tool = [(OPERATION, text("execute_tool"))];
+    let world = split(vec![
+        with(1, 1, 0, &[("session.id", text("outer"))]),
+        with(1, 2, 1, &tool),
+        with(1, 3, 2, &named("invoke_agent", "generated")),
+        with(1, 4, 3, &call("in a tool", "generated")),
+        with(2, 1, 0, &named("invoke_agent", "outer")),
+        with(2, 2, 1, &named("invoke_agent", "generated")),
+        with(2, 3, 2, &call("in an agent", "generated")),
+        // A batch runs agents that have conversations of their own.
+        with(3, 1, 0, &[("session.id", text("batch"))]),
+        with(3, 2, 1, &named("invoke_agent", "own")),
+        with(3, 3, 2, &call("in a batch", "own")),
+        with(4, 1, 0, &tool),
+        with(4, 2, 1, &call("without an outer id", "own")),
+    ]);
+    let of = |id: &str| format!("SELECT model FROM llm_calls WHERE conversation_id = '{id}'");
+    check_everywhere(
+        &world,
+        &[
+            (&of("outer"), &["in a tool", "in an agent"]),
+            (&of("own"), &["in a batch", "without an outer id"]),
+            (&of("generated"), &[]),
+        ],
+    );
+}
+
+#[test]
+fn a_failed_request_is_a_call_without_its_model() {
+    let failed = |span| Span { status: Some((2, String::new())), ..span };
+    let kind = |kind: &str| ("openinference.span.kind", text(kind));
+    let world = split(vec![
+        failed(with(1, 1, 0, &[kind("AGENT")])),
+        failed(with(1, 2, 1, &[kind("LLM")])),
+        // The span above records the same request, and knows more.
+        failed(with(2, 1, 0, &[kind("LLM"), (MODEL, text("wrapper"))])),
+        failed(with(2, 2, 1, &[kind("LLM")])),
+        failed(with(3, 1, 0, &[kind("TOOL")])),
+    ]);
+    let statement = "SELECT model, operation, status, lacks_counts FROM llm_calls";
+    check_everywhere(&world, &[(statement, &["|LLM|error|false", "wrapper|LLM|error|false"])]);
+    let alone = split((1..=3).map(|trace| failed(with(trace, 1, 0, &[kind("LLM")]))).collect());
+    check_everywhere(&alone, &[("SELECT count(*) FROM llm_calls", &["3"])]);
+}
+
 /// Returns 400 spans without calls in one trace.
 fn ordinary(trace: u128) -> Vec<Span> {
     (1..=400).map(|id| with(trace, id, 0, &[("http.route", text("/"))])).collect()

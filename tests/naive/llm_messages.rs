@@ -370,3 +370,26 @@ fn replies_in_other_forms_missing_ids_and_cut_json() {
         ],
     );
 }
+
+#[test]
+fn a_failed_call_has_the_history_of_the_agent_that_has_failed_with_it() {
+    let failed = |span| Span { status: Some((2, String::new())), ..span };
+    let history =
+        json!([{ "role": "user", "parts": [{ "type": "text", "content": "Too long?" }] }]);
+    let agent = |trace| {
+        let mut agent = span("agent", trace, 1, 0, 1);
+        agent.attributes = vec![
+            text("gen_ai.operation.name", "invoke_agent"),
+            text("pydantic_ai.all_messages", &history),
+        ];
+        agent
+    };
+    let call = |trace| {
+        let attributes = vec![text("gen_ai.request.model", "m")];
+        failed(Span { attributes, ..span("agent", trace, 2, 1, 2) })
+    };
+    // The second agent has gone on, so its history may be longer than the input of the call.
+    let world = scattered(vec![failed(agent(1)), call(1), agent(2), call(2)]);
+    let statement = "SELECT role, text, is_output FROM llm_messages";
+    check_everywhere(&world, &[(statement, &["user|Too long?|false"])]);
+}

@@ -68,6 +68,8 @@ const OF_CANDIDATES: [LlmField; 5] = [
 
 /// The operations of a tool's span.
 const TOOLS: [&str; 4] = ["execute_tool", "TOOL", "ai.toolCall", "tool"];
+/// The operations of an agent's span.
+const AGENTS: [&str; 3] = ["invoke_agent", "AGENT", "agent"];
 /// Other operations that may name a model without calling it.
 const WITHOUT_INFERENCE: [&str; 4] = ["create_agent", "retrieval", "RETRIEVER", "retriever"];
 const GENERATIONS: [&str; 4] = ["chat", "text_completion", "generate_content", "LLM"];
@@ -217,8 +219,9 @@ impl LlmField {
 
 /// Returns the keys of the span attributes of which every call has one.
 pub(super) fn candidate_keys() -> Vec<&'static str> {
-    let mut keys: Vec<&'static str> =
-        OF_CANDIDATES.iter().flat_map(|field| field.keys()).copied().collect();
+    // A failed call may have only its operation.
+    let fields = OF_CANDIDATES.iter().chain(&[LlmField::Operation]);
+    let mut keys: Vec<&'static str> = fields.flat_map(|field| field.keys()).copied().collect();
     keys.sort_unstable();
     keys.dedup();
     keys
@@ -226,7 +229,7 @@ pub(super) fn candidate_keys() -> Vec<&'static str> {
 
 /// Returns false if `source` certainly has no call. Nothing is read.
 pub(super) fn may_have_calls(source: &SourceRef) -> bool {
-    OF_CANDIDATES.iter().flat_map(|field| field.keys()).any(|key| {
+    candidate_keys().into_iter().any(|key| {
         source.schema().attribute_columns(key).next().is_some()
             || source.rest_may_have(RestScope::Span, key)
     })
@@ -294,6 +297,8 @@ struct Roles {
     candidates: BooleanBuffer,
     /// The candidates with a token count.
     counted: BooleanBuffer,
+    failed: BooleanBuffer,
+    agents: BooleanBuffer,
     tools: BooleanBuffer,
     embeddings: BooleanBuffer,
     /// The spans that have generated text, by their operation or their output tokens.
@@ -312,14 +317,37 @@ impl Roles {
         let operations = Attributes::of(frame, LlmField::Operation)?;
         let tools = operations.rows_among(frame, &TOOLS);
         let without_inference = &tools | &operations.rows_among(frame, &WITHOUT_INFERENCE);
+        let embeddings = operations.rows_among(frame, &EMBEDDINGS);
+        let generations = operations.rows_among(frame, &GENERATIONS);
+        let statuses = frame.small_ints(Column::StatusCode)?.values();
+        let failed = BooleanBuffer::collect_bool(frame.len(), |row| {
+            status_of(statuses[row]) == Status::Error
+        });
+        let described = &counted | &(&named & &!&without_inference);
+        // Some libraries take the model from the response, so a failed request has none. It must not
+        // replace a span above it that records the same request with its model.
+        let requests = &generations | &embeddings;
+        let wrapped = rows_within(frame, &(&requests & &described), &tools)?;
         Ok(Self {
-            candidates: &counted | &(&named & &!&without_inference),
+            candidates: &described | &(&(&requests & &failed) & &!&wrapped),
             counted,
+            failed,
+            agents: operations.rows_among(frame, &AGENTS),
             tools,
-            embeddings: operations.rows_among(frame, &EMBEDDINGS),
-            generations: &with_output | &operations.rows_among(frame, &GENERATIONS),
+            embeddings,
+            generations: &with_output | &generations,
         })
     }
+}
+
+/// Returns the spans of `tops` and their descendants, down to `ends`.
+fn rows_within(frame: &Frame, tops: &BooleanBuffer, ends: &BooleanBuffer) -> Result<BooleanBuffer> {
+    let mut within: Vec<bool> = Vec::with_capacity(frame.len());
+    for (row, &distance) in frame.small_ints(Column::ParentDistance)?.values().iter().enumerate() {
+        let inherits = distance > 0 && !ends.value(row) && within[row - distance as usize];
+        within.push(inherits || tops.value(row));
+    }
+    Ok(within.into())
 }
 
 /// The descendants of a span, down to tools.
@@ -391,7 +419,7 @@ impl LlmCalls {
 
     /// Chooses the calls among the candidates.
     fn in_trees(distance: &[i32], roles: &Roles) -> Self {
-        let Roles { candidates, counted, tools, embeddings, generations } = roles;
+        let Roles { candidates, counted, failed, agents, tools, embeddings, generations } = roles;
         let parent = |row: usize| (distance[row] > 0).then(|| row - distance[row] as usize);
         // For each span: whether the nearest candidate, from itself upwards, is a generation.
         let mut in_generation: Vec<bool> = Vec::with_capacity(distance.len());
@@ -409,12 +437,17 @@ impl LlmCalls {
                 let is_embedding = embeddings.value(row);
                 calls.insert(counted_in, Call { counted_in, is_embedding, ..Call::default() });
             }
+            // An agent that has failed with its last call may be the only span with that call's input.
+            let has_ended_with_call = agents.value(row)
+                && failed.value(row)
+                && own.last_call.is_some_and(|last| failed.value(last as usize));
             // Of several attempts, the last one has succeeded.
             if let Some(last) = own.last_call.and_then(|last| calls.get_mut(&last)) {
                 if counted.value(row) && !own.has_counts {
                     last.counted_in = row as u32;
                 }
-                if candidates.value(row) && last.others.len() < HOLDERS_MAX {
+                if (candidates.value(row) || has_ended_with_call) && last.others.len() < HOLDERS_MAX
+                {
                     last.others.push(row as u32);
                 }
             }
@@ -514,9 +547,8 @@ impl LlmCalls {
             Ok(())
         };
         RESPONSES.visit(frame, &rows, metrics, &mut complete).await?;
-        let statuses = frame.small_ints(Column::StatusCode)?.values();
         for (&row, call) in &mut self.calls {
-            call.is_failed = status_of(statuses[row as usize]) == Status::Error;
+            call.is_failed = roles.failed.value(row as usize);
             call.lacks_counts = !call.is_failed && is_incomplete(row, call.usage);
         }
         Ok(())
@@ -643,7 +675,7 @@ pub(super) fn dropped_attributes(frame: &Frame) -> Result<BooleanBuffer> {
 }
 
 /// Returns [`LlmField::ConversationKey`] of the calls in `rows`. Errors: `Internal` if its columns
-/// are not loaded, `Data`, `Exhausted`.
+/// or [those of calls](LlmCalls::needs) are not loaded, `Data`, `Exhausted`.
 pub(super) fn conversation_keys(frame: &Frame, group: usize, rows: &[u32]) -> Result<Vec<i64>> {
     let ids = Attributes::of(frame, LlmField::Conversation)?;
     let owners = conversation_owners(frame, group, &ids, rows)?;
@@ -665,7 +697,7 @@ fn conversation_owners(
 ) -> Result<Vec<u32>> {
     let with_id = ids.rows_with(frame, Attributes::text);
     let dropped = dropped_attributes(frame)?;
-    let mut nearest = nearest_with(frame, &with_id)?;
+    let mut nearest = nearest_with_id(frame, &with_id)?;
     if dropped.count_set_bits() > 0 {
         for trace in Traces::of(frame, group)?.rows() {
             let mut last = None;
@@ -681,13 +713,27 @@ fn conversation_owners(
     Ok(rows.iter().map(|&row| nearest[row as usize]).collect())
 }
 
-/// Returns for each span the nearest one `with_text`, from itself upwards, or else its root.
-fn nearest_with(frame: &Frame, with_text: &BooleanBuffer) -> Result<Vec<u32>> {
-    frame.hold(frame.len() * size_of::<u32>())?;
+/// Returns for each span the nearest one `with_id`, from itself upwards, or else its root. Frameworks give a
+/// sub-agent an id of its own, so ids do not count below a tool with a conversation, or an agent that names one.
+fn nearest_with_id(frame: &Frame, with_id: &BooleanBuffer) -> Result<Vec<u32>> {
+    frame.hold(frame.len() * (size_of::<u32>() + size_of::<bool>()))?;
+    let operations = Attributes::of(frame, LlmField::Operation)?;
+    let tools = operations.rows_among(frame, &TOOLS);
+    let agents = operations.rows_among(frame, &AGENTS);
     let mut nearest: Vec<u32> = Vec::with_capacity(frame.len());
+    // For each span: whether its descendants keep its conversation.
+    let mut is_final: Vec<bool> = Vec::with_capacity(frame.len());
     for (row, &distance) in frame.small_ints(Column::ParentDistance)?.values().iter().enumerate() {
-        let inherits = distance > 0 && !with_text.value(row);
-        nearest.push(if inherits { nearest[row - distance as usize] } else { row as u32 });
+        let parent = (distance > 0).then(|| row - distance as usize);
+        let is_nested = parent.is_some_and(|parent| is_final[parent]);
+        let giver = parent.filter(|_| is_nested || !with_id.value(row));
+        let owner = giver.map_or(row as u32, |parent| nearest[parent]);
+        nearest.push(owner);
+        is_final.push(
+            is_nested
+                || tools.value(row) && with_id.value(owner as usize)
+                || agents.value(row) && with_id.value(row),
+        );
     }
     Ok(nearest)
 }

@@ -30,7 +30,7 @@ struct Side {
 
 const INPUT: Side = Side {
     role: USER,
-    lists: &["gen_ai.input.messages", "ai.prompt.messages"],
+    lists: &["gen_ai.input.messages", "ai.prompt.messages", AGENT_HISTORY],
     numbered: ["gen_ai.prompt.", "llm.input_messages."],
     bodies: &[
         "gen_ai.prompt",
@@ -46,6 +46,9 @@ const OUTPUT: Side = Side {
     numbered: ["gen_ai.completion.", "llm.output_messages."],
     bodies: &["gen_ai.completion", "langfuse.observation.output", "output.value"],
 };
+/// The attribute in which Pydantic AI repeats the history on the span of an agent. The span of a failed call
+/// has no messages.
+pub const AGENT_HISTORY: &str = "pydantic_ai.all_messages";
 const INSTRUCTIONS: &str = "gen_ai.system_instructions";
 /// The reply in Vercel's attributes: reasoning, text, structured output and tool calls.
 const VERCEL_REPLY: [&str; 4] =

@@ -24,7 +24,7 @@ mod transcript;
 
 pub use self::{
     exec::LlmMessagesExec,
-    forms::{is_message_key, message_event},
+    forms::{AGENT_HISTORY, is_message_key, message_event},
 };
 pub(crate) use self::{
     exec::{HISTORY, KEY},

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde::Deserialize;
-use skein_engine::sql::llm_messages::{is_message_key, message_event};
+use skein_engine::sql::llm_messages::{AGENT_HISTORY, is_message_key, message_event};
 use skein_proto::otlp::{
     common::v1::KeyValue,
     trace::v1::{Span, span::Event},
@@ -20,8 +20,6 @@ use crate::{
 const PREFIXES: [&str; 5] = ["gen_ai.", "llm.", "ai.", "embedding.", "langfuse."];
 /// The most models that a line names.
 const MODELS_MAX: usize = 3;
-/// The attribute in which Pydantic AI repeats the history on the span of an agent.
-const AGENT_HISTORY: &str = "pydantic_ai.all_messages";
 
 #[derive(Debug, Deserialize)]
 struct Call {
