@@ -113,7 +113,8 @@ impl BlockReader {
         substring: &Substring,
         held: &HeldChunks,
     ) -> Result<(BooleanBuffer, u64)> {
-        let (batch, bytes) = self.read_unexpanded(group, (columns, events), Rows::All, held).await?;
+        let (batch, bytes) =
+            self.read_unexpanded(group, (columns, events), Rows::All, held).await?;
         let ranges = ranges_in(&batch);
         let (heap, fetched) = self.read_heap(&ranges).await?;
         let rows = heap.rows_with(substring, &batch, &ranges);
