@@ -339,7 +339,8 @@ test("on call: an incident shows its impact, measure and release, and Why? keeps
   await page.locator(".release-marker", { hasText: "2.0" }).nth(2).waitFor();
   await page.getByRole("link", { name: "Why?" }).click();
   await page.getByText("200 spans in 200 traces").waitFor();
-  await page.getByText("50 traces, compared with 150 others").waitFor();
+  await page.getByText(/^50 selected/).waitFor();
+  await page.getByText("Its traces, compared with 150 others").waitFor();
   await page.getByRole("region", { name: "Common attributes" }).getByText("service.version").first().waitFor();
 });
 
@@ -348,8 +349,8 @@ test("on call: a selection of slow spans says where their extra time goes", asyn
     `/ui/search?${AROUND_BILLING}&${new URLSearchParams({ q: '{ resource.service.name = "billing" && kind = server }', sel: `0,8e15,5e8,8e15` })}`,
   );
   const steps = page.getByRole("region", { name: "Extra time" }).getByRole("listitem");
-  // Five slow reports of 900 ms, against five of 40 ms among 205 traces.
-  assert.match(await steps.filter({ hasText: "Report" }).textContent(), /^899 ms more in Reportin billing900 ms/);
+  // Five slow reports of 900 ms, against the five of 40 ms. The other operations of the service do not count.
+  assert.match(await steps.filter({ hasText: "Report" }).textContent(), /^860 ms more in Reportin billing900 ms/);
   await steps.getByRole("link", { name: "Report" }).click();
   await page.getByText("10 spans in 10 traces").waitFor();
 });

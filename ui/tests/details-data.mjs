@@ -13,6 +13,8 @@ export const ids = Object.fromEntries(
 );
 /** The deepest and last span of the deep trace. */
 export const LAST_SPAN = roll.hex(16);
+/** The agent's first call of a model. */
+export const FIRST_CALL = "c".repeat(16);
 
 const [PRODUCER, CONSUMER] = [4, 5];
 
@@ -88,6 +90,7 @@ export function spans(now, agentStart) {
     attributes: usage("small-1", 3007, 53),
   });
   add(agent, "assistant", "chat first", agentStart + 10, 900, {
+    spanId: FIRST_CALL,
     attributes: { ...usage("small-1", 1000, 20), ...said(asked, used) },
   });
   const wrapper = add(agent, "assistant", "completion", agentStart + 1000, 1500, {

@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 import { chromium } from "playwright-core";
-import { BATCH_LINKS, ids, LAST_SPAN, LONG_NAME, MARKUP, PRICES, RULES, spans } from "./details-data.mjs";
+import { BATCH_LINKS, FIRST_CALL, ids, LAST_SPAN, LONG_NAME, MARKUP, PRICES, RULES, spans } from "./details-data.mjs";
 import { startServer } from "./server.mjs";
 import { send } from "./shop.mjs";
 
@@ -176,7 +176,7 @@ test("links, conversations, models and rules are accessible, and fit a phone", a
   const checker = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
   const check = () => globalThis.axe.run({ runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"] });
   for (const [path, sign] of [
-    [`/ui/trace/${ids.agent}`, ".talk article"],
+    [`/ui/trace/${ids.agent}?span=${FIRST_CALL}`, ".talk article"],
     [`/ui/trace/${ids.order}`, "a.note-link"],
     ["/ui/models?from=-6h", "tbody tr"],
     [`/ui/models?conversation=${ids.agent}`, ".turn article"],

@@ -91,11 +91,12 @@ test("extra time names the operations that matter, and none if the selection is 
       { service: "web", name: "POST /", target: null, selected: 30, others: 25 },
     ].map((row) => ({ ...row, total: 450, usual }));
   const query = '{ resource.service.name = "web" && name = "GET" && span.server.address = "carrier" }';
-  assert.deepEqual(stepsOf(rows(45)), [
+  assert.deepEqual(stepsOf(rows(45), false), [
     { service: "web", name: "GET", target: "carrier", query, selected: 420, others: 20 },
   ]);
-  assert.deepEqual(stepsOf(rows(449)), []);
-  assert.deepEqual(stepsOf([]), []);
+  assert.deepEqual(stepsOf(rows(449), false), []);
+  assert.deepEqual(stepsOf(rows(449), true), stepsOf(rows(45), false));
+  assert.deepEqual(stepsOf([], true), []);
 });
 
 test("a service keeps its colour between traces, and shares it with none of the same trace", () => {

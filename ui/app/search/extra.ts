@@ -38,8 +38,9 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
   // Some trace IDs begin with a time, but their end is random.
   const sample = (not: string) =>
     sql(
-      `SELECT trace_id, weight / sum(weight) OVER () AS share FROM (
-         SELECT trace_id, CAST(max(weight) AS DOUBLE) AS weight FROM ${matches(query, range)} GROUP BY 1
+      `SELECT trace_id, nanos, weight / sum(weight) OVER () AS share FROM (
+         SELECT trace_id, max(duration_nanos) AS nanos, CAST(max(weight) AS DOUBLE) AS weight
+         FROM ${matches(query, range)} GROUP BY 1
          HAVING ${not} bool_or(${inBox(box)}) ORDER BY reverse(trace_id) LIMIT ${TRACES_MAX})`,
       signal,
     );
@@ -64,13 +65,21 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
      ORDER BY selected - others DESC LIMIT ${OPERATIONS_MAX}`,
     signal,
   );
-  return { steps: stepsOf(rows), isSampled };
+  const [own, other] = sides.map((side) => side.reduce((sum, row) => sum + Number(row.nanos) * Number(row.share), 0));
+  return { steps: stepsOf(rows, isLonger(own, other)), isSampled };
 }
 
-/** Returns the operations that add the most time, or none if the selected traces are not slower. */
-export function stepsOf(rows: Row[]): Step[] {
-  const [total, usual] = [Number(rows[0]?.total), Number(rows[0]?.usual)];
-  if (!(total - usual > SHARE_MIN * total)) return [];
+function isLonger(selected: number, others: number): boolean {
+  return selected - others > SHARE_MIN * selected;
+}
+
+/**
+ * Returns the operations that add the most time, or none if neither the selected spans nor their traces are slower.
+ * A span can be slower while its trace is not, as in a job that runs for a fixed time.
+ */
+export function stepsOf(rows: Row[], areSpansSlower: boolean): Step[] {
+  const total = Number(rows[0]?.total);
+  if (!areSpansSlower && !isLonger(total, Number(rows[0]?.usual))) return [];
   return rows
     .filter(({ selected, others }) => Number(selected) - Number(others) > SHARE_MIN * total)
     .slice(0, SHOWN)
