@@ -29,7 +29,8 @@ impl Provider {
         let address = listener.local_addr().unwrap();
         let key = Arc::new(Mutex::new((Self::new_key(), 1)));
         let posted = Arc::new(Mutex::new((String::new(), Value::Null)));
-        let (served, forms) = (key.clone(), posted.clone());
+        let served = key.clone();
+        let forms = posted.clone();
         // The thread ends with the tests.
         std::thread::spawn(move || {
             for stream in listener.incoming() {
