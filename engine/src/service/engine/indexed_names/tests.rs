@@ -360,7 +360,9 @@ async fn progress_has_each_value_once_over_all_scan_batches() {
             async {}.boxed()
         }
     });
-    let request = TagValuesRequest { filter: Some("{ duration > 0 }".into()), ..of("span.route") };
+    // The span table has no span ids, so this filter needs a scan.
+    let filter = Some(r#"{ span:id != "ffffffffffffffff" }"#.to_owned());
+    let request = TagValuesRequest { filter, ..of("span.route") };
     let engine = world.engine(&world.catalog);
     let found = engine.tag_values(&tenant(), request, Some(&progress)).await.unwrap();
     assert!(found.stats.row_groups > SCAN_BATCH_BLOCKS_MAX as u64);
