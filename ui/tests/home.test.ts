@@ -129,7 +129,8 @@ test("a line ends before the step that is still filling", () => {
 
 test("zoomed lines begin and end with requests", () => {
   const line = [0, 3, 0, 2, 0, 0];
-  const figures = { name: "a", calls: 5, errors: 5, p50: 1, p95: 1, p99: 1 };
+  const overall = { perSecond: 1, errorRatio: 1 };
+  const figures = { name: "a", calls: 5, errors: 5, ...overall, overall, p50: 1, p95: 1, p99: 1 };
   const services = [{ ...figures, callsOverTime: line, errorsOverTime: line, p95OverTime: line }];
   const table = trimmed({ ...planOf(minutes(0, 6), 1e9, [], LATER), services });
   assert.deepEqual([table.grid, table.services[0].errorsOverTime], [minutes(1, 4), [3, 0, 2]]);
@@ -160,11 +161,11 @@ test("a rate is divided by the time that has spans, and a zoom does not end in t
   const [shown, now] = [minutes(35, 37), 36 * MINUTE + 5000];
   const filled = narrowed(shown, 35 * MINUTE + 43_000, 36 * MINUTE + 3000);
   const plan = planOf(shown, 400, [], now);
-  assert.equal(secondsOf({ ...plan, filled }, now), 20);
-  assert.equal(secondsOf({ ...plan, filled }, now - 15_000), 20, "the browser's clock is behind");
-  assert.equal(secondsOf({ ...plan, range: minutes(0, 60), filled }, LATER), 20);
-  assert.equal(secondsOf({ ...plan, range: minutes(36, 37), filled }, now), 3);
-  assert.equal(secondsOf({ ...plan, filled: narrowed(shown) }, now), 65, "too many spans to scan");
+  assert.equal(secondsOf({ ...plan, filled }), 20);
+  assert.equal(secondsOf({ ...plan, filled, now: now - 15_000 }), 20, "the browser's clock is behind");
+  assert.equal(secondsOf({ ...plan, range: minutes(0, 60), filled, now: LATER }), 20);
+  assert.equal(secondsOf({ ...plan, range: minutes(36, 37), filled }), 3);
+  assert.equal(secondsOf({ ...plan, filled: narrowed(shown) }), 65, "too many spans to scan");
   assert.equal(narrowed(shown, now, now + 30), shown, "a single trace");
   assert.deepEqual(elapsed(shown, now, filled), { from: filled.from, to: now });
   assert.equal(elapsed(shown, LATER, filled), shown);

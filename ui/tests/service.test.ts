@@ -4,7 +4,7 @@ import { targetOf } from "../app/ask/targets.ts";
 import { exportStatement, planOf, statements, totalsOf, UNSET } from "../app/home/data.ts";
 import { charted, groupCondition, groupLabel, scopedPlan } from "../app/service/data.ts";
 
-const FIGURES = { calls: 10, errors: 0, p50: 1, p95: 1, p99: 1 };
+const FIGURES = { calls: 10, errors: 0, perSecond: 1, errorRatio: 0, p50: 1, p95: 1, p99: 1 };
 
 test("a target from a URL drops credentials and matches only its host", () => {
   const { name, condition } = targetOf("url.full=ann:secret@pay.example");
@@ -63,4 +63,15 @@ test("an export names its grouping column and has whole nanoseconds", () => {
     exportStatement({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope: { service: "s", by } });
   assert.match(statement("customer"), /^SELECT label AS "customer", calls, errors, round\(p50_nanos\)::BIGINT/);
   assert.match(statement("errors"), /^SELECT label AS "\.errors"/);
+  assert.match(statement("per_second"), /^SELECT label AS "\.per_second"/);
+});
+
+test("an export has the rates of its table, with the divisor from when the plan was made", () => {
+  for (const spans of [9, 1e9]) {
+    const plan = planOf({ from: 0, to: 60_000 }, spans, [], 45_000);
+    assert.match(exportStatement(plan), /^SELECT .*, per_second, error_ratio\n/);
+    for (const statement of [exportStatement(plan), statements(plan)[0]]) {
+      assert.ok(statement.includes("calls::DOUBLE / 45 AS per_second"), statement);
+    }
+  }
 });

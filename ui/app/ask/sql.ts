@@ -27,6 +27,9 @@ export function weighted(condition?: string): string {
   return `round(coalesce(sum(weight)${condition ? ` FILTER (WHERE ${condition})` : ""}, 0))::BIGINT`;
 }
 
+/** The column `error_ratio`, for rows that have `calls` and `errors`. */
+export const ERROR_RATIO = "errors::DOUBLE / calls AS error_ratio";
+
 /** The sketch of a column, from which `sketch_percentile` reads weighted percentiles. */
 export function sketchOf(column: string): string {
   return `percentile_sketch(${column}, weight)`;

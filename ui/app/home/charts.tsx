@@ -3,7 +3,7 @@
 import type { Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
 import { count, duration, markText, percent, timeMarks } from "../time.ts";
-import { type Service, secondsOf, type Table } from "./data.ts";
+import type { Service, Table } from "./data.ts";
 import { type Measure, measuredText, measureOf } from "./incident.ts";
 import { rate } from "./names.ts";
 
@@ -14,7 +14,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   const sum = (of: (service: Service) => number) => services.reduce((sum, service) => sum + of(service), 0);
   const calls = services[0].callsOverTime.map((_, at) => sum(({ callsOverTime }) => callsOverTime[at]));
   const shares = calls.map((calls, at) => sum(({ errorsOverTime }) => errorsOverTime[at]) / Math.max(1, calls));
-  const requests = sum(({ calls }) => calls);
+  const { overall } = services[0];
   const [slow] = services;
   const chart = (title: string, value: string, note: string, line: ChartLine) => {
     const { values, show, marked, kind, hasGaps, grid = table.grid } = line;
@@ -58,12 +58,12 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   const receivers = services.length === 1 ? "to 1 service" : `to ${count(services.length)} services`;
   return (
     <section class="card charts" aria-label="All services">
-      {chart("Requests", rate(requests / secondsOf(table)), receivers, {
+      {chart("Requests", rate(overall.perSecond), receivers, {
         values: calls.map((calls) => (1000 * calls) / stepMs),
         show: rate,
       })}
       {incidentChart("errors") ??
-        chart("Errors", percent(sum(({ errors }) => errors) / requests), "of all requests", {
+        chart("Errors", percent(overall.errorRatio), "of all requests", {
           values: shares,
           show: percent,
         })}

@@ -3,7 +3,7 @@
 
 import { type Changes, changes, type Incident } from "../ask/analysis.ts";
 import { problemText, type QueryName, queryName, type Row, sql } from "../ask/api.ts";
-import { name as column, sketchOf, text, time, weighted } from "../ask/sql.ts";
+import { name as column, ERROR_RATIO, sketchOf, text, time, weighted } from "../ask/sql.ts";
 import { FALLBACKS, oneOf, quote } from "../ask/traceql.ts";
 import { filledPart, latestPart, MINUTE_MS, overlap, series, type Volume, volume } from "../ask/volume.ts";
 import { ARRIVAL_MS, type Range, stepOf, wholeSteps } from "../time.ts";
@@ -31,16 +31,19 @@ export interface Totals {
   name: string;
   calls: number;
   errors: number;
+  perSecond: number;
+  errorRatio: number;
   /** Nanoseconds. */
   p50: number;
   p95: number;
   p99: number;
-  /** Only for a version or a pod: the time of its requests, and their rate in that time. */
+  /** Only for a version or a pod: the time of its requests, which is also that of their rate. */
   seen?: Range;
-  perSecond?: number;
 }
 
 export interface Service extends Totals {
+  /** The figures of all services together. */
+  overall: Pick<Totals, "perSecond" | "errorRatio">;
   /** Per step. */
   callsOverTime: number[];
   errorsOverTime: number[];
@@ -57,6 +60,8 @@ export interface Plan {
   range: Range;
   /** The time from the first to the last span, if it is known. */
   filled?: Range;
+  /** When the plan was made, so that a later export has the same rates as the table. */
+  now: number;
   /** The whole steps of the lines. */
   grid: Range;
   stepMs: number;
@@ -125,6 +130,7 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
     requests: unmarked.length > NAMED_MAX ? "{ }" : `{ ${REQUEST}${named} }`,
     unmarked,
     range,
+    now,
     grid,
     stepMs,
     isExact,
@@ -132,7 +138,7 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
 }
 
 /** The divisor of a plan's rates: the seconds of its range that have spans. */
-export function secondsOf({ range, filled = range }: Plan, now = Date.now()): number {
+export function secondsOf({ range, filled = range, now }: Plan): number {
   const { from, to } = overlap(range, filled);
   // A whole minute may still be running. Any other end is that of a span, even if this browser's clock is behind it.
   const isRunning = to % MINUTE_MS === 0 && from < now && now < to;
@@ -150,24 +156,32 @@ export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [num
   return [step(start), step(end ?? grid.to / 1000)];
 }
 
+/** Adds `per_second` and `error_ratio`. The outer SELECT does not affect whether `counts` reads rollups. */
+function withRates(plan: Plan, counts: string, hasLifetime = false): string {
+  const rate = `calls::DOUBLE / ${secondsOf(plan)}`;
+  return `SELECT *, ${hasLifetime ? `coalesce(lifetime_rate, ${rate})` : rate} AS per_second, ${ERROR_RATIO}\nFROM (${counts}) counted`;
+}
+
 /** Requests, errors and percentiles by service, or by the groups of a scope. */
 export function servicesStatement(plan: Plan): string {
-  if (!plan.isExact) return fromRollups(plan, false);
+  if (!plan.isExact) return withRates(plan, fromRollups(plan, false));
   const { key, alias, where } = grouping(plan);
   const lifetime = plan.scope && FALLBACKS.has(plan.scope.by) ? LIFETIME : "";
-  return `SELECT ${key} AS ${alias}, ${COUNTS}, ${percentiles(SKETCH)}${lifetime}\nFROM ${entries(plan)}${where} GROUP BY 1`;
+  const counts = `SELECT ${key} AS ${alias}, ${COUNTS}, ${percentiles(SKETCH)}${lifetime}\nFROM ${entries(plan)}${where} GROUP BY 1`;
+  return withRates(plan, counts, lifetime !== "");
 }
 
 /** {@link servicesStatement} for the reader to copy: it names its grouping column, and has whole nanoseconds. */
 export function exportStatement(plan: Plan): string {
   const { by, alias } = grouping(plan);
   // An attribute without a scope can have the name of another column.
-  const heading = /^(calls|errors|p\d+_nanos)$/.test(by) ? `.${by}` : by;
+  const heading = /^(calls|errors|per_second|error_ratio|p\d+_nanos)$/.test(by) ? `.${by}` : by;
   const columns = [
     plan.scope ? `${alias} AS ${column(heading)}` : alias,
     "calls, errors",
     ...[50, 95, 99].map((share) => `round(p${share}_nanos)::BIGINT AS p${share}_nanos`),
-    ...(plan.isExact && FALLBACKS.has(by) ? ["first_seen, last_seen, per_second"] : []),
+    ...(plan.isExact && FALLBACKS.has(by) ? ["first_seen, last_seen"] : []),
+    "per_second, error_ratio",
   ];
   return `SELECT ${columns.join(", ")}\nFROM (${servicesStatement(plan)}) totals ORDER BY calls DESC`;
 }
@@ -178,7 +192,7 @@ const COUNTS = `${weighted()} AS calls, ${weighted("status = 'error'")} AS error
 const LIVED = "date_part('epoch', max(start_time)) - date_part('epoch', min(start_time))";
 /** A version or a pod lives for only a part of the time. Its first request starts that time, and a burst has no rate. */
 const LIFETIME = `, min(start_time) AS first_seen, max(start_time) AS last_seen,
-  CASE WHEN ${LIVED} >= 5 THEN (sum(weight) - avg(weight)) / (${LIVED}) END AS per_second`;
+  CASE WHEN ${LIVED} >= 5 THEN (sum(weight) - avg(weight)) / (${LIVED}) END AS lifetime_rate`;
 
 function percentiles(sketch: string): string {
   return [50, 95, 99].map((share) => `sketch_percentile(${sketch}, ${share / 100}) AS p${share}_nanos`).join(", ");
@@ -229,9 +243,16 @@ function fromRollups(plan: Plan, perStep: boolean): string {
 ) durations USING (${alias}${perStep ? ", time" : ""})`;
 }
 
-/** The statements for the table. Their rows with a `time` are the steps that end then, the others are totals. */
+/**
+ * The statements for the table. Their rows with a `time` are the steps that end then, the others are totals.
+ * Read rates only from totals: their divisor is the whole range.
+ */
 export function statements(plan: Plan): string[] {
-  return plan.isExact ? [fromSpans(plan)] : [fromRollups(plan, false), fromRollups(plan, true)];
+  const over = `OVER (${plan.isExact ? "PARTITION BY time" : ""})`;
+  const totals = `SELECT *, (sum(calls) ${over})::DOUBLE / ${secondsOf(plan)} AS overall_per_second,
+  (sum(errors) ${over})::DOUBLE / sum(calls) ${over} AS overall_error_ratio
+FROM (${withRates(plan, plan.isExact ? fromSpans(plan) : fromRollups(plan, false))}) rates`;
+  return plan.isExact ? [totals] : [totals, fromRollups(plan, true)];
 }
 
 /** Reads a row of {@link servicesStatement}. */
@@ -240,11 +261,12 @@ export function totalsOf(row: Row): Totals {
     name: String(row.service ?? row.label ?? UNSET),
     calls: Number(row.calls),
     errors: Number(row.errors),
+    perSecond: Number(row.per_second),
+    errorRatio: Number(row.error_ratio),
     p50: Number(row.p50_nanos),
     p95: Number(row.p95_nanos),
     p99: Number(row.p99_nanos),
     seen: row.first_seen ? { from: Number(row.first_seen), to: Number(row.last_seen) } : undefined,
-    perSecond: Number(row.per_second) || undefined,
   };
 }
 
@@ -257,6 +279,7 @@ export async function services(plan: Plan, signal: AbortSignal, name?: QueryName
   const all = totals.map(
     (row): Service => ({
       ...totalsOf(row),
+      overall: { perSecond: Number(row.overall_per_second), errorRatio: Number(row.overall_error_ratio) },
       callsOverTime: zeros(),
       errorsOverTime: zeros(),
       p95OverTime: zeros(),
@@ -363,7 +386,6 @@ export async function askAll(
     ),
   ];
   const { counted, plan, part, silentFrom } = await planning;
-  const asking = counted.spans > 0 ? services(plan, signal, name) : [];
   if (counted.spans > 0) {
     const miss = (what: string) => (error: unknown) =>
       add({ missing: [...known.missing, `Failed to load ${what}: ${problemText(error)}`] });
@@ -373,7 +395,9 @@ export async function askAll(
       errors(part, signal).then((failed) => add({ failed }), miss("the errors")),
     );
   }
-  const [measured, rows] = await Promise.all([withFilled(plan, counted, signal), asking]);
+  // The statement needs the divisor of its rates.
+  const measured = await withFilled(plan, counted, signal);
+  const rows = counted.spans > 0 ? await services(measured, signal, name) : [];
   const whole = { ...measured, services: rows, silentFrom };
   const table = isWhole || counted.shown === asked ? whole : trimmed(whole);
   const newest = table.services.length === 0 ? await latest(signal) : undefined;

@@ -7,7 +7,7 @@ import { type Column, Table } from "../parts/table.tsx";
 import { usePlace } from "../place.ts";
 import { duration, mark, percent } from "../time.ts";
 import { go, print } from "../url.ts";
-import { type Table as Figures, markedOf, type Service, secondsOf } from "./data.ts";
+import { type Table as Figures, markedOf, type Service } from "./data.ts";
 import { isShared } from "./incident.ts";
 import { isFailing, number, rateUnit } from "./names.ts";
 
@@ -30,11 +30,10 @@ export function Services({ table, incidents, paths }: ServicesProps) {
     return at < 0 ? incidents.length : at;
   };
   const services = [...table.services].sort((a, b) => rank(a) - rank(b));
-  const seconds = secondsOf(table);
   const known = services.flatMap(({ p50, p99 }) => [p50, p99]).filter((nanos) => nanos > 0);
   const [low, high] = [Math.min(...known) / 1.3, Math.max(...known) * 1.3];
   const x = (nanos: number) => (100 * Math.log(Math.max(nanos, low) / low)) / Math.log(high / low);
-  const [factor, unit] = rateUnit(Math.max(...services.map(({ calls }) => calls)) / seconds);
+  const [factor, unit] = rateUnit(Math.max(...services.map(({ perSecond }) => perSecond)));
   const powers = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11].filter((nanos) => x(nanos) > 8 && x(nanos) < 96);
   const shownPowers = powers.filter((_, at) => at % Math.ceil(powers.length / 3) === 0);
   const widest = Math.max(...(paths?.values() ?? []), 0.01);
@@ -80,7 +79,7 @@ export function Services({ table, incidents, paths }: ServicesProps) {
       isNumber: true,
       kind: "minor",
       value: ({ calls }) => calls,
-      cell: ({ calls }) => number((calls / seconds) * factor),
+      cell: ({ perSecond }) => number(perSecond * factor),
     },
     {
       key: "errors over time",
@@ -95,8 +94,8 @@ export function Services({ table, incidents, paths }: ServicesProps) {
       key: "errors",
       name: "Errors, %",
       isNumber: true,
-      value: ({ errors, calls }) => errors / Math.max(1, calls),
-      cell: ({ errors, calls }) => percent(errors / Math.max(1, calls)).replace(" %", ""),
+      value: ({ errorRatio }) => errorRatio,
+      cell: ({ errorRatio }) => percent(errorRatio).replace(" %", ""),
       tone: (service) =>
         service.errors === 0 ? "quiet" : isFailing(service) || incidentOf(service, "errors") ? "errors" : "",
     },

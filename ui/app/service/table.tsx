@@ -2,7 +2,7 @@
 
 import { POD, VERSION } from "../ask/traceql.ts";
 import { MINUTE_MS } from "../ask/volume.ts";
-import { secondsOf, type Totals } from "../home/data.ts";
+import type { Totals } from "../home/data.ts";
 import { isFailing, number, rateUnit } from "../home/names.ts";
 import { Name } from "../parts/name.tsx";
 import { type Column, Table } from "../parts/table.tsx";
@@ -25,7 +25,7 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
   const place = usePlace();
   const search = (q: string) => print(go(place, "search", { q }));
   const utc = place.params.tz === "utc";
-  const rateOf = ({ calls, perSecond }: Totals) => perSecond ?? calls / secondsOf(plan);
+  const rateOf = ({ perSecond }: Totals) => perSecond;
   const [factor, unit] = rateUnit(Math.max(...rows.map(rateOf)));
   const starts = rows.map(({ seen }) => seen?.from ?? 0).sort((a, b) => b - a);
   const newest = scope.by === VERSION && starts[0] - starts[1] > MINUTE_MS ? starts[0] : undefined;
@@ -58,7 +58,7 @@ export function GroupTable({ label, groups: { plan, scope, rows, isPart, isTrunc
     figure("requests", "Requests", ({ calls }) => Math.round(calls), count),
     figure("rate", "Rate", rateOf, (perSecond) => `${number(perSecond * factor)}/${unit}`),
     {
-      ...figure("errors", "Errors", ({ errors, calls }) => errors / calls, percent),
+      ...figure("errors", "Errors", ({ errorRatio }) => errorRatio, percent),
       tone: (row) => (isFailing(row) ? "errors" : ""),
     },
     ...(["p50", "p95", "p99"] as const).map((key) => ({

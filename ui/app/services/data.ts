@@ -2,7 +2,7 @@
 
 import type { Incident } from "../ask/analysis.ts";
 import { type Row, sql } from "../ask/api.ts";
-import { text, within } from "../ask/sql.ts";
+import { ERROR_RATIO, text, within } from "../ask/sql.ts";
 import { latestPart, volume } from "../ask/volume.ts";
 import { isShared } from "../home/incident.ts";
 import { duration, type Range } from "../time.ts";
@@ -12,6 +12,7 @@ export interface Pair {
   server: string;
   calls: number;
   errors: number;
+  errorRatio: number;
   /** Nanoseconds. */
   p50: number;
   p95: number;
@@ -31,7 +32,7 @@ export interface Pair {
 const PEERS_MAX = 500;
 /** The most spans that are scanned for latencies. Counts come from rollups, and always cover the whole range. */
 const SCANNED_MAX = 20_000_000;
-const COUNTS = "client, server, connection_type, calls, errors";
+const COUNTS = `client, server, connection_type, calls, errors, ${ERROR_RATIO}`;
 const LATENCIES = "p50_nanos, p95_nanos, p99_nanos, caller_p99_nanos, wait_p50_nanos, wait_p95_nanos";
 const TYPES: Record<string, "database" | "host" | undefined> = { database: "database", virtual_node: "host" };
 
@@ -61,6 +62,7 @@ function pairsOf(rows: Row[]): Pair[] {
       server: type && services.has(name) ? `${name} (${type})` : name,
       calls: Number(row.calls),
       errors: Number(row.errors),
+      errorRatio: Number(row.error_ratio),
       p50: nanos("p50"),
       p95: nanos("p95"),
       p99: nanos("p99"),
@@ -95,7 +97,10 @@ export async function edgesOf(query: string, range: Range, signal: AbortSignal, 
 /** The edges between the services of one trace. */
 export async function edgesOfTrace(id: string, signal: AbortSignal): Promise<Pair[]> {
   return pairsOf(
-    await sql(`SELECT * FROM service_graph(${text(id)}) ORDER BY client, server, connection_type`, signal),
+    await sql(
+      `SELECT *, ${ERROR_RATIO} FROM service_graph(${text(id)}) ORDER BY client, server, connection_type`,
+      signal,
+    ),
   );
 }
 

@@ -70,9 +70,9 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [], totals }: 
         >
           {drawn.lines.map(({ call, points }) => {
             const path = pathOf(points);
-            const { client, server, calls, errors, p95, wait } = call;
+            const { client, server, calls, errorRatio, p95, wait } = call;
             const waits = wait ? `, wait p50 ${duration(wait.p50)}, p95 ${duration(wait.p95)}` : "";
-            const title = `${client} → ${server}: ${count(calls)} ${wait ? "messages" : "calls"}, ${percent(errors / calls)} errors, p95 ${duration(p95)}${waits}`;
+            const title = `${client} → ${server}: ${count(calls)} ${wait ? "messages" : "calls"}, ${percent(errorRatio)} errors, p95 ${duration(p95)}${waits}`;
             const [bend, end] = points.slice(-2);
             return (
               <a key={keyOf(call)} href={hrefOf(call)} tabIndex={-1} class={wait ? "queue" : ""}>
@@ -80,11 +80,7 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [], totals }: 
                 <path class="near" d={path} />
                 <path class="calls" d={path} style={{ strokeWidth: wide(call) }} />
                 {isFailing(call) && (
-                  <path
-                    class="failed"
-                    d={path}
-                    style={{ strokeWidth: Math.max(1.2, (wide(call) * call.errors) / call.calls) }}
-                  />
+                  <path class="failed" d={path} style={{ strokeWidth: Math.max(1.2, wide(call) * call.errorRatio) }} />
                 )}
                 {wait && (
                   // The label stands on the side from which the line does not come.
@@ -157,6 +153,8 @@ interface ServiceProps extends Point {
 function Service({ name, x, y, calls, width, incident, totals, isFocus, choose }: ServiceProps) {
   const all = totals?.calls ?? calls.reduce((sum, pair) => sum + pair.calls, 0);
   const errors = totals?.errors ?? calls.reduce((sum, pair) => sum + pair.errors, 0);
+  // Without totals, a node covers only the edges that are drawn, which no statement knows.
+  const errorRatio = totals?.errorRatio ?? errors / all;
   // The percentiles of several edges cannot be combined.
   const p95 = totals?.p95 ?? (calls.length === 1 ? calls[0].p95 : undefined);
   const latency = p95 === undefined ? `${count(all)} calls` : `${all > 1 ? "p95 " : ""}${duration(p95)}`;
@@ -180,7 +178,7 @@ function Service({ name, x, y, calls, width, incident, totals, isFocus, choose }
         {type && `${type} · `}
         {all > 0 && <tspan>{latency}</tspan>}
         {errors > 0 && (
-          <tspan class={isFailing({ calls: all, errors }) ? "errors" : ""}> · {percent(errors / all)} errors</tspan>
+          <tspan class={isFailing({ calls: all, errors }) ? "errors" : ""}> · {percent(errorRatio)} errors</tspan>
         )}
       </text>
     </g>

@@ -17,11 +17,11 @@ export function callOf(place: Place, pair: Pair): string {
 export function textsOf(pairs: Pair[]): string[][] {
   const rows = pairs
     .toSorted((a, b) => b.calls - a.calls)
-    .map(({ client, server, calls, errors, p50, p95, p99 }) => [
+    .map(({ client, server, calls, errorRatio, p50, p95, p99 }) => [
       client,
       server,
       count(calls),
-      percent(errors / calls),
+      percent(errorRatio),
       ...[p50, p95, p99].map(duration),
     ]);
   return [["Caller", "Callee", "Calls", "Errors", "p50", "p95", "p99"], ...rows];
@@ -100,7 +100,7 @@ export function Pairs({
       key: "errors",
       name: "Errors",
       isNumber: true,
-      value: ({ errors, calls }) => errors / calls,
+      value: ({ errorRatio }) => errorRatio,
       cell: (pair) =>
         pair.errors > 0 ? (
           <a
@@ -108,7 +108,7 @@ export function Pairs({
             href={print(go(place, "search", { q: pair.failedQuery ?? "" }))}
             title="Search the failed calls"
           >
-            {percent(pair.errors / pair.calls)}
+            {percent(pair.errorRatio)}
           </a>
         ) : (
           "0 %"
