@@ -1,4 +1,4 @@
-//! What a trial has not looked at. A trial without matches proves nothing about that.
+//! Reports the spans that a trial did not check. These may match although the trial found no match.
 
 use skein_intake::rules::{Action, Definition};
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `rule_source` | reads rules from a file, from arguments or from the server |
 //! | `trial` | runs them on a sample, or on all spans in parts |
-//! | `coverage` | tells what a trial has not looked at |
+//! | `coverage` | reports the spans that a trial did not check |
 //! | `report` | shows the result |
 
 mod coverage;

@@ -43,7 +43,7 @@ pub struct LoggedEvents {
     pub not_sampled: u64,
     /// The records that are not severe enough.
     pub below_severity: u64,
-    /// What ingestion rules have changed in maps, before these became JSON.
+    /// The changes that ingestion rules made to map values before their conversion to JSON.
     pub(crate) map_changes: Changes,
 }
 

@@ -30,7 +30,7 @@ pub enum Detector {
 impl Detector {
     /// Appends the positions of the secrets in `text`, which belongs to the attribute `key`.
     pub(super) fn find(self, text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
-        // What looks like an escape may be none, as in `LIKE '%4111111111111111'`, so both spellings count.
+        // Search the text as written too: in `LIKE '%4111111111111111'`, `%41` is not a URL escape.
         self.find_as_written(text, key, out);
         let may_be_encoded = match self {
             Self::Email => email::may_be_encoded_in(text),
@@ -78,7 +78,7 @@ const DIGIT: u8 = 1;
 const AT: u8 = 1 << 1;
 /// The first byte of an escape or of a full-width character.
 const ESCAPE: u8 = 1 << 2;
-/// What stands between a name and its value, besides `=`.
+/// The separator between a name and its value: `:` in JSON and headers, or `>` in XML.
 const COLON: u8 = 1 << 3;
 const BLANK: u8 = 1 << 4;
 const LETTER_B: u8 = 1 << 5;
