@@ -558,10 +558,21 @@ impl Growing {
     #[inline]
     fn push_text(&mut self, row: u32, text: &[u8], heap: &mut Deduplicator) {
         if heap.takes(text) {
-            self.push_reference(row, heap.reference_to(text), text.len());
-        } else {
-            self.push_stored(row, text);
+            return self.push_reference(row, heap.reference_to(text), text.len());
         }
+        if self.is_repeated_among_large(text) {
+            heap.count_repeated(text.len());
+        }
+        self.push_stored(row, text);
+    }
+
+    /// Returns true if the pool has the small string `text`, and stands mostly for large ones. An agent
+    /// repeats its short messages as often as its long ones, and these repetitions take no memory either.
+    #[inline]
+    fn is_repeated_among_large(&self, text: &[u8]) -> bool {
+        self.pooled_large_bytes > self.pool.bytes_len()
+            && matches!(self.values, Values::Coded(_))
+            && self.pool.find(text).is_some()
     }
 
     /// Appends a reference to a value of `value_bytes`.

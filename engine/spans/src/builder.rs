@@ -210,13 +210,13 @@ impl SpanBuilder {
         self.wire_bytes
     }
 
-    /// Returns the part of the requests that is large values. The heap holds them, and its memory is part of
-    /// the [overhead](Self::overhead_bytes).
+    /// Returns the part of the requests that is large values, or repetitions of the small strings among them.
+    /// The memory of the heap is part of the [overhead](Self::overhead_bytes).
     pub fn large_value_bytes(&self) -> u64 {
         self.heap.replaced_bytes()
     }
 
-    /// Returns the part of the large values that the heap had already.
+    /// Returns the part of these that the builder had already.
     #[inline]
     pub fn repeated_bytes(&self) -> u64 {
         self.heap.replaced_bytes() - self.heap.heap_bytes()

@@ -128,6 +128,11 @@ impl Deduplicator {
         &self.reference
     }
 
+    /// Counts a small string among large ones as repeated text. Its column has it already.
+    pub(crate) fn count_repeated(&mut self, bytes: usize) {
+        self.replaced_bytes += bytes as u64;
+    }
+
     /// Returns the chunk with which `rest`, the end of a value, begins. Adds it if it is new.
     fn first_chunk_of(&mut self, rest: &[u8]) -> Chunk {
         let inner_key = self.key_of(&rest[..rest.len().min(CHUNK_BYTES_MIN)]);
@@ -216,7 +221,8 @@ impl Deduplicator {
         self.open_offset + self.open.len() as u64
     }
 
-    /// Returns the total size of all values that references stand for.
+    /// Returns the total size of all values that references stand for, and of the
+    /// [repeated small strings](Self::count_repeated) among them.
     #[inline]
     pub(crate) fn replaced_bytes(&self) -> u64 {
         self.replaced_bytes

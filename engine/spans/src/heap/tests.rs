@@ -110,6 +110,24 @@ fn values_that_never_repeat_take_little_more_memory() {
 }
 
 #[test]
+fn a_small_string_counts_as_repeated_text_only_among_large_ones() {
+    let mut random = Random::new(seed("a_small_string_counts_as_repeated_text"));
+    let large: String = (0..32).map(|_| format!("{:016x}", random.bits())).collect();
+    let small = "s".repeat(100);
+    for (first, expected) in [(large.as_str(), 900_u64), ("short", 0)] {
+        let mut builder = SpanBuilder::default();
+        let resource = builder.resource(None, b"");
+        let scope = builder.scope(None, b"");
+        for text in std::iter::once(first).chain([small.as_str(); 10]) {
+            builder.begin_span();
+            builder.attribute(&key_value("text", &text.into()).encode_to_vec()).unwrap();
+            builder.finish_span(resource, scope, &SpanFields::default());
+        }
+        assert_eq!(builder.repeated_bytes(), expected);
+    }
+}
+
+#[test]
 fn a_substring_is_found_across_each_seam() {
     let mut random = Random::new(seed("a_substring_is_found_across_each_seam"));
     let texts = histories(&mut random);
