@@ -205,6 +205,41 @@ fn phrases_and_whole_values_are_found() {
 }
 
 #[test]
+fn short_messages_among_long_ones_are_found() {
+    let shop = Shop::start(json!({}));
+    let start = recent_unix_nano();
+    let system = "You are a careful assistant. ".repeat(1_000);
+    let message =
+        |turn: u64| format!("message {turn} has größe. ").repeat([1, 2, 9, 40][turn as usize % 4]);
+    let call = |turn: u64| {
+        let mut span = otlp::span([1; 16], turn, 0, "chat", start + turn, 1_000);
+        span.attributes.extend([
+            otlp::attribute("system", otlp::text(&system)),
+            otlp::attribute("prompt", otlp::text(&message(turn - 1))),
+            otlp::attribute("answer", otlp::text(&message(turn))),
+        ]);
+        span
+    };
+    let request = otlp::request("agent", (1..=20).map(call).collect());
+    shop.send(&request);
+    shop.client().run_indexing();
+    assert_eq!(versions(&shop), [3]);
+    let found = wait(shop.client().trace(TENANT, [1; 16])).unwrap();
+    otlp::assert_same("indexed", &request.resource_spans, &found);
+    for turn in 4..8 {
+        let text = message(turn);
+        for source in [
+            format!("traceql('{{ span.prompt = `{text}` }}')"),
+            format!("traceql('{{ span.answer =~ `message {turn} has.*` }}')"),
+            format!(r#"spans WHERE "span.answer" = '{text}'"#),
+        ] {
+            let rows = sql(&shop, &format!("SELECT count(*) AS n FROM {source}"));
+            assert_eq!(rows[0]["n"], 1, "{source}");
+        }
+    }
+}
+
+#[test]
 fn string_functions_take_large_values() {
     let shop = Shop::start(json!({}));
     let history = "Your \\\"gold\\\" voucher. ".repeat(10_000);

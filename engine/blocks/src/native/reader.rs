@@ -31,7 +31,7 @@ use skein_catalog::meta::{BlockMeta, INDEX_NAME};
 use skein_spans::{
     builder::SpanBuilder,
     gather::OrderedSpans,
-    heap::belongs_in_heap,
+    heap::{MOVED_STRING_BYTES_MIN, belongs_in_heap},
     schema::{Column, ColumnPolicy, EventColumn, NestedScope, SpanSchema, link_fields},
 };
 use skein_store::corruption;
@@ -552,8 +552,10 @@ impl BlockReader {
         if chunk.nulls == Some(chunk.entries) {
             return Ok((false, 0));
         }
-        // The filter and the dictionary have the reference of such a text.
-        if belongs_in_heap(text.as_bytes()) && self.has_references(group, &[column], &[]) {
+        // The filter and the dictionary may have the reference of such a text.
+        let may_be_in_heap =
+            text.len() >= MOVED_STRING_BYTES_MIN || belongs_in_heap(text.as_bytes());
+        if may_be_in_heap && self.has_references(group, &[column], &[]) {
             return Ok((true, 0));
         }
         let Some(range) = chunk.bloom_range() else {

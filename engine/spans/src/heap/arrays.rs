@@ -23,6 +23,12 @@ use crate::schema::{NestedScope, REST_BY_KEY_NAME};
 /// The most bytes by which the lengths in an encoded attribute grow with its value.
 const LENGTH_BYTES_MAX: usize = 12;
 
+/// A shorter string is always in its column: a reference would save next to nothing.
+pub const MOVED_STRING_BYTES_MIN: usize = 32;
+
+/// A column's small strings may follow its large ones if at least one in this many is large.
+const LARGE_STRINGS_ONE_IN: usize = 8;
+
 /// Writes the replacements of references.
 pub trait Replacer {
     /// Estimates the size of the replacement, so that a column is allocated once.
@@ -30,6 +36,12 @@ pub trait Replacer {
     /// Appends the replacement to `out`. In events and links, `leaf` is the position of the field.
     /// Otherwise it is 0.
     fn replace(&mut self, leaf: usize, reference: Reference<'_>, out: &mut Vec<u8>) -> Result<()>;
+    /// Appends the replacement of a small string in a column with many large ones. It has at least
+    /// [`MOVED_STRING_BYTES_MIN`] bytes.
+    fn replace_small(&mut self, _leaf: usize, text: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        out.extend_from_slice(text);
+        Ok(())
+    }
 }
 
 /// Where the entries of a column can have references.
@@ -266,8 +278,13 @@ impl Rewriter<'_> {
         let mut bytes =
             Vec::with_capacity(offset_of(sizes.fold(0, usize::saturating_add))? as usize);
         let mut offsets = vec![0];
+        let replaces_small = matches!(self.form, Form::Text) && are_often_large(entries.clone());
         for entry in entries {
-            self.append(entry, &mut bytes)?;
+            if replaces_small && is_movable(entry) {
+                self.replacer.replace_small(self.leaf, entry, &mut bytes)?;
+            } else {
+                self.append(entry, &mut bytes)?;
+            }
             offsets.push(offset_of(bytes.len())?);
         }
         Ok((OffsetBuffer::new(offsets.into()), Buffer::from_vec(bytes)))
@@ -317,6 +334,21 @@ impl Rewriter<'_> {
             }
         }
     }
+}
+
+/// Returns true for a string that is in its column, but could be in the heap.
+fn is_movable(stored: &[u8]) -> bool {
+    stored.len() >= MOVED_STRING_BYTES_MIN && Reference::of(stored).is_none()
+}
+
+fn are_often_large<'e>(strings: impl Iterator<Item = &'e [u8]>) -> bool {
+    let mut large = 0_usize;
+    let mut small = 0_usize;
+    for stored in strings {
+        large += usize::from(Reference::of(stored).is_some());
+        small += usize::from(is_movable(stored));
+    }
+    large * LARGE_STRINGS_ONE_IN >= large + small
 }
 
 fn offset_of(bytes: usize) -> Result<i32> {

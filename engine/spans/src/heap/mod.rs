@@ -38,7 +38,7 @@ use skein_base::error::{Error, Result};
 pub(crate) use self::encoded::is_referenced_value;
 use self::reference::may_have_reference;
 pub use self::{
-    arrays::{Replacer, ranges_in, replace_references},
+    arrays::{MOVED_STRING_BYTES_MIN, Replacer, ranges_in, replace_references},
     deduplicator::{Deduplicator, belongs_in_heap},
     encoded::AttributeFields,
     reference::{Reference, ReferenceWriter, merged},
@@ -75,18 +75,31 @@ impl Heap {
         bytes.as_slice().get((offset - start) as usize..).unwrap_or_default()
     }
 
-    /// Appends the bytes of `range` to `out`. Errors: `Data` if the heap lacks some of them.
-    pub fn copy(&self, mut range: Range<u64>, out: &mut Vec<u8>) -> Result<()> {
+    /// Passes the bytes of `range` to `visit`, in one or more pieces. Errors: `Data` if the heap lacks some
+    /// of them; those of `visit`.
+    pub fn visit(
+        &self,
+        mut range: Range<u64>,
+        mut visit: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
         while !range.is_empty() {
             let bytes = self.bytes_from(range.start);
             if bytes.is_empty() {
                 return Err(Error::data("a large value refers to bytes outside the heap"));
             }
             let length = bytes.len().min((range.end - range.start) as usize);
-            out.extend_from_slice(&bytes[..length]);
+            visit(&bytes[..length])?;
             range.start += length as u64;
         }
         Ok(())
+    }
+
+    /// Appends the bytes of `range` to `out`. Errors: `Data` if the heap lacks some of them.
+    fn copy(&self, range: Range<u64>, out: &mut Vec<u8>) -> Result<()> {
+        self.visit(range, |bytes| {
+            out.extend_from_slice(bytes);
+            Ok(())
+        })
     }
 
     /// Appends the value of `reference` to `out`. Errors: see [`copy`](Self::copy).

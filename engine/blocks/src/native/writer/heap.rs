@@ -2,13 +2,19 @@
 //!
 //! The new heap has them in the order of their first use. So the values of a column and a trace lie together,
 //! and nothing is left of spans that the block does not have.
+//!
+//! An agent's short messages repeat like its long ones: an answer of one call is a prompt of the next, under
+//! another key. So if the large values repeat often, the small strings among them move to the heap too.
 
 use std::{collections::BTreeMap, io::Write, ops::Range};
 
 use arrow::{array::ArrayRef, datatypes::Field};
 use parquet::file::writer::SerializedFileWriter;
 use skein_base::error::{Error, Result};
-use skein_spans::heap::{Heap, Reference, ReferenceWriter, Replacer, merged, replace_references};
+use skein_spans::{
+    heap::{Heap, Reference, ReferenceWriter, Replacer, merged, replace_references},
+    pool::Pool,
+};
 use zstd::bulk::Compressor;
 
 use crate::native::heap::{HeapIndex, HeapUse, PAGE_BYTES};
@@ -31,6 +37,7 @@ struct Copied {
 struct OpenChunk {
     value_bytes: u64,
     added_bytes: u64,
+    /// In the new heap.
     ranges: Vec<Range<u64>>,
 }
 
@@ -39,6 +46,12 @@ pub(super) struct HeapWriter<'a> {
     old: &'a Heap,
     /// By their start in the old heap.
     copied: BTreeMap<u64, Copied>,
+    /// True if the values are many times as large as the heap.
+    is_dense: bool,
+    /// The small strings that were moved to the heap.
+    small: Pool,
+    /// The start of each of them in the new heap.
+    small_starts: Vec<u64>,
     compressor: Compressor<'static>,
     /// The compressed pages.
     pages: Vec<Vec<u8>>,
@@ -56,6 +69,9 @@ impl<'a> HeapWriter<'a> {
         Ok(Self {
             old,
             copied: BTreeMap::new(),
+            is_dense,
+            small: Pool::default(),
+            small_starts: Vec::new(),
             compressor: Compressor::new(level).map_err(failed)?,
             pages: Vec::new(),
             open_page: Vec::new(),
@@ -93,17 +109,50 @@ impl<'a> HeapWriter<'a> {
         let next = self.copied.range(range.clone()).next();
         let old_end = next.map_or(range.end, |(&old_start, _)| old_start);
         let new_start = self.index.bytes;
-        self.append(range.start..old_end)?;
+        let old = self.old;
+        old.visit(range.start..old_end, |bytes| self.append(bytes))?;
         self.copied.insert(range.start, Copied { old_end, new_start });
         Ok(new_start..self.index.bytes)
     }
 
-    fn append(&mut self, mut range: Range<u64>) -> Result<()> {
-        self.index.bytes += range.end - range.start;
-        while !range.is_empty() {
-            let end = range.end.min(range.start + PAGE_BYTES - self.open_page.len() as u64);
-            self.old.copy(range.start..end, &mut self.open_page)?;
-            range.start = end;
+    /// Returns the place of a small string, and copies it if it has none.
+    fn place_of_small(&mut self, text: &[u8]) -> Result<Range<u64>> {
+        let number = self.small.intern(text) as usize;
+        if number == self.small_starts.len() {
+            self.small_starts.push(self.index.bytes);
+            self.append(text)?;
+        }
+        let start = self.small_starts[number];
+        Ok(start..start + text.len() as u64)
+    }
+
+    /// Appends a reference of `leaf` to `out`. `places` are its ranges in the new heap, which had `heap_bytes`
+    /// before they were placed.
+    fn write_reference(
+        &mut self,
+        leaf: usize,
+        places: &[Range<u64>],
+        heap_bytes: u64,
+        out: &mut Vec<u8>,
+    ) {
+        let chunk = self.open_chunks.entry(leaf).or_default();
+        let mut writer = ReferenceWriter::new(out);
+        for place in places {
+            chunk.value_bytes += place.end - place.start;
+            writer.push(place.clone());
+        }
+        writer.finish();
+        chunk.ranges.extend_from_slice(places);
+        chunk.added_bytes += self.index.bytes - heap_bytes;
+    }
+
+    fn append(&mut self, mut bytes: &[u8]) -> Result<()> {
+        self.index.bytes += bytes.len() as u64;
+        while !bytes.is_empty() {
+            let room = PAGE_BYTES as usize - self.open_page.len();
+            let (fitting, rest) = bytes.split_at(room.min(bytes.len()));
+            self.open_page.extend_from_slice(fitting);
+            bytes = rest;
             if self.open_page.len() as u64 == PAGE_BYTES {
                 self.end_page()?;
             }
@@ -142,21 +191,27 @@ impl Replacer for HeapWriter<'_> {
     }
 
     fn replace(&mut self, leaf: usize, reference: Reference<'_>, out: &mut Vec<u8>) -> Result<()> {
-        let mut chunk = self.open_chunks.remove(&leaf).unwrap_or_default();
         let heap_bytes = self.index.bytes;
-        let mut writer = ReferenceWriter::new(out);
+        let mut places: Vec<Range<u64>> = Vec::new();
         for mut range in reference.ranges() {
-            chunk.value_bytes += range.end - range.start;
-            chunk.ranges.push(range.clone());
             while !range.is_empty() {
                 let place = self.place_of(range.clone())?;
                 range.start += place.end - place.start;
-                writer.push(place);
+                places.push(place);
             }
         }
-        writer.finish();
-        chunk.added_bytes += self.index.bytes - heap_bytes;
-        self.open_chunks.insert(leaf, chunk);
+        self.write_reference(leaf, &places, heap_bytes, out);
+        Ok(())
+    }
+
+    fn replace_small(&mut self, leaf: usize, text: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        if !self.is_dense {
+            out.extend_from_slice(text);
+            return Ok(());
+        }
+        let heap_bytes = self.index.bytes;
+        let place = self.place_of_small(text)?;
+        self.write_reference(leaf, &[place], heap_bytes, out);
         Ok(())
     }
 }

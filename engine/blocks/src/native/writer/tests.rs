@@ -9,6 +9,7 @@ use skein_spans::{
     builder::{SpanBuilder, SpanFields},
     lists,
     otlp::wire::write_bytes_field,
+    read::Texts,
     sample_rate::SampleRate,
     schema::{ColumnPolicy, RareField},
     value::{Value, key_value},
@@ -272,5 +273,52 @@ fn a_block_with_few_spans_or_few_rare_keys_keeps_version_1() {
         let spans = with_rare_keys(&mut random, spans, keys);
         let index = write_block(&spans).unwrap().index;
         assert_eq!(index[4..8], 1_u32.to_le_bytes());
+    }
+}
+
+fn random_text(random: &mut Random, words: usize) -> String {
+    (0..words).map(|_| format!("{:016x}", random.bits())).collect()
+}
+
+/// Returns a span for each of `messages`, with it as `answer` and the one before it as `prompt`. The last
+/// message comes first in a block. Each span also has a text of `system_words` that never changes.
+fn conversation(random: &mut Random, messages: &[String], system_words: usize) -> SpanBuilder {
+    let system = random_text(random, system_words);
+    let mut builder = SpanBuilder::default();
+    let resource = builder.resource(None, b"");
+    let scope = builder.scope(None, b"");
+    let mut prompt: &str = "first";
+    for (answer, number) in messages.iter().zip(1_u64..) {
+        builder.begin_span();
+        for (key, text) in [("answer", answer.as_str()), ("prompt", prompt), ("system", &*system)] {
+            builder.attribute(&key_value(key, &Value::from(text)).encode_to_vec()).unwrap();
+        }
+        let fields = SpanFields {
+            trace_id: u128::from(number).to_be_bytes(),
+            start_unix_nano: number,
+            ..SpanFields::default()
+        };
+        builder.finish_span(resource, scope, &fields);
+        prompt = answer.as_str();
+    }
+    builder
+}
+
+#[tokio::test]
+async fn small_strings_among_repeated_large_ones_are_stored_once() {
+    let mut random = Random::new(seed("small_strings_among_repeated_large_ones_are_stored_once"));
+    let words = [40_usize, 30, 2, 1].into_iter().cycle().take(400);
+    let messages: Vec<String> = words.map(|words| random_text(&mut random, words)).collect();
+    // The heap has the system text and the messages of 640 bytes, and perhaps those of 480 and 32.
+    for (system_words, message_bytes) in [(1_000_usize, 640 + 480 + 32), (40, 640)] {
+        let block = opened(conversation(&mut random, &messages, system_words)).await;
+        assert_eq!(block.index().heap.bytes as usize, 16 * system_words + 100 * message_bytes);
+        let (at, _) = block.schema().attribute_columns("answer").next().unwrap();
+        let column = Column::Attribute(at);
+        let (batch, _) = block.read(0, &[column], &[], None).await.unwrap();
+        let answers = Texts::of(batch.column(0)).unwrap();
+        for (row, message) in messages.iter().rev().enumerate() {
+            assert_eq!(answers.get(row), Some(message.as_str()), "row {row}");
+        }
     }
 }
