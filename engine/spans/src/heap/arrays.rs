@@ -149,8 +149,17 @@ pub fn ranges_in(batch: &RecordBatch) -> Vec<Range<u64>> {
         if !entries.may_have_references() {
             return;
         }
-        let mut add_entry =
-            |entry: &[u8]| ranges.extend(form.references(entry).flat_map(Reference::ranges));
+        // A conversation's next value begins with the same ranges, which need not be sorted again.
+        let mut previous: Vec<Range<u64>> = Vec::new();
+        let mut add_entry = |entry: &[u8]| {
+            for (at, range) in form.references(entry).flat_map(Reference::ranges).enumerate() {
+                if previous.get(at) != Some(&range) {
+                    previous.truncate(at);
+                    previous.push(range.clone());
+                    ranges.push(range);
+                }
+            }
+        };
         match entries {
             Entries::Dictionary(keys, values) => {
                 let used = UsedKeys::of(keys, values.len()).old_keys;

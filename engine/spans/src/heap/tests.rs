@@ -128,6 +128,22 @@ fn a_small_string_counts_as_repeated_text_only_among_large_ones() {
 }
 
 #[test]
+fn a_batch_needs_exactly_the_bytes_of_its_references() {
+    let mut random = Random::new(seed("a_batch_needs_exactly_the_bytes_of_its_references"));
+    let texts = histories(&mut random);
+    let spans = spans_of(&texts, &mut random);
+    let stored = spans.stored_batch(20..35, &[Column::Attribute(0)], &[]).unwrap();
+    let references = Texts::of(stored.column(0)).unwrap();
+    let mut is_needed = vec![false; spans.set.heap.bytes() as usize];
+    for row in 0..stored.num_rows() {
+        let reference = Reference::of(references.get(row).unwrap().as_bytes()).unwrap();
+        reference.ranges().for_each(|it| is_needed[it.start as usize..it.end as usize].fill(true));
+    }
+    let needed = (0..is_needed.len() as u64).filter(|&at| is_needed[at as usize]);
+    assert!(ranges_in(&stored).into_iter().flatten().eq(needed));
+}
+
+#[test]
 fn a_substring_is_found_across_each_seam() {
     let mut random = Random::new(seed("a_substring_is_found_across_each_seam"));
     let texts = histories(&mut random);
