@@ -11,6 +11,7 @@ use skein_base::{
 use skein_catalog::meta::{BlockMeta, DATA_NAME};
 use skein_spans::{
     TraceId,
+    heap::Heap,
     schema::{Column, EventColumn, SpanSchema},
 };
 
@@ -159,6 +160,18 @@ impl OpenBlock {
                 read.inspect_err(|error| block.note_damage(error))
                     .map_err(|error| with_repair_advice(block.meta(), error))
             }
+        }
+    }
+
+    /// See [`BlockReader::read_with_heap`]. Errors: also `Internal` for a Tempo block, which has no heap.
+    pub async fn read_with_heap(
+        &self,
+        group: usize,
+        columns: &[Column],
+    ) -> Result<(RecordBatch, Heap)> {
+        match self {
+            Self::Native(block) => block.read_with_heap(group, columns).await,
+            Self::Tempo(_) => Err(Error::internal("a Tempo block has no heap")),
         }
     }
 

@@ -15,7 +15,10 @@ use skein_spans::{
     schema::{Column, EventColumn, RestScope},
 };
 
-use crate::scalars::{Scalar, fields_of, visit_encoded, visit_rows};
+use crate::{
+    scalars::{Scalar, fields_of, visit_encoded, visit_rows},
+    values::LargeHashes,
+};
 
 /// Integers below this count as distinct values, like the entries of a dictionary.
 const SMALL_INTS: usize = 1024;
@@ -23,18 +26,27 @@ const NONE: u32 = u32::MAX;
 
 /// The attributes of the spans, events and links of a row group.
 #[derive(Debug)]
-pub struct FrameAttributes([ScopeAttributes; 3]);
+pub struct FrameAttributes {
+    scopes: [ScopeAttributes; 3],
+    pub(crate) large: LargeHashes,
+}
 
 impl FrameAttributes {
     /// `frame` must have all columns. Cost: follows the values that exist, not the number of keys. Errors:
     /// `Internal` if it has not, `Data`.
     pub fn of(frame: &Frame) -> Result<Self> {
         let of = |scope| ScopeAttributes::of(frame, scope);
-        Ok(Self([of(RestScope::Span)?, of(RestScope::Event)?, of(RestScope::Link)?]))
+        let scopes = [of(RestScope::Span)?, of(RestScope::Event)?, of(RestScope::Link)?];
+        Ok(Self { scopes, large: LargeHashes::default() })
+    }
+
+    /// Adds the result of [`LargeHashes::load`], if that has loaded the frame.
+    pub fn with_hashes(self, large: LargeHashes) -> Self {
+        Self { large, ..self }
     }
 
     pub(crate) fn scope(&self, scope: RestScope) -> &ScopeAttributes {
-        &self.0[scope as usize]
+        &self.scopes[scope as usize]
     }
 }
 
@@ -42,7 +54,7 @@ impl FrameAttributes {
 /// then listed again.
 #[derive(Debug, Default)]
 pub(crate) struct ScopeAttributes {
-    /// The keys with a column, then those of the rest.
+    /// The keys with a column, in the order of the schema, then those of the rest.
     keys: Vec<Key>,
     /// For each value of a column its row, and for each value of the rest its place in `rest`.
     places: Vec<Range<u32>>,

@@ -4,6 +4,8 @@
 //! A hash covers the key and the value, but not the scope. So `.key` needs one look-up. The hashes
 //! are stored, and must never change. See "Segments" in `engine/FORMAT.md`.
 
+mod large;
+
 use skein_base::error::Result;
 use skein_catalog::segment::VALUE_HASH_BITS;
 use skein_eval::Frame;
@@ -11,6 +13,9 @@ use skein_spans::schema::{Column, RestScope};
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Static};
 use twox_hash::XxHash64;
 
+pub use self::large::LargeHashes;
+pub(crate) use self::large::PLACEHOLDER_BYTES;
+use self::large::is_placeholder;
 use crate::{
     attributes::FrameAttributes,
     scalars::{Scalar, used_entries, visit_encoded, visit_intrinsic},
@@ -37,9 +42,15 @@ pub fn add_value_hashes(
     };
     visit_intrinsic(frame.texts(Column::Name)?, |name| add(Key::SPAN_NAME, name));
     for scope in [RestScope::Span, RestScope::Event] {
-        for (key, values) in attributes.scope(scope).keys() {
+        for (position, (key, values)) in attributes.scope(scope).keys().enumerate() {
             let key = Key::of(key);
-            values.for_each(|value| value.visit(|value| add(key, value)));
+            let has_placeholders = scope == RestScope::Span && attributes.large.has(position);
+            let mut add_whole = |value: Scalar<'_>| {
+                if !(has_placeholders && is_placeholder(value)) {
+                    add(key, value);
+                }
+            };
+            values.for_each(|value| value.visit(&mut add_whole));
         }
     }
     let resources = frame.source().resources();
@@ -49,6 +60,7 @@ pub fn add_value_hashes(
             visit_encoded(message, |value| add(key, value));
         }
     }
+    hashes.extend_from_slice(&attributes.large.hashes);
     hashes.sort_unstable();
     hashes.dedup();
     out.append(&mut hashes);
@@ -97,8 +109,14 @@ impl Key {
             Scalar::Float(number) if number.fract() == 0.0 => of_number(number),
             Scalar::Float(_) | Scalar::Bool(_) => return None,
         };
-        Some(hash >> (u64::BITS - VALUE_HASH_BITS))
+        Some(posted(hash))
     }
+}
+
+/// Returns the bits of `hash` that a posting has.
+#[inline]
+fn posted(hash: u64) -> u64 {
+    hash >> (u64::BITS - VALUE_HASH_BITS)
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use skein_base::{error::Result, memory::Pool};
 use skein_eval::{ColumnNeeds, Frame};
-use skein_source::stats::ScanMetrics;
+use skein_source::{SourceRef, stats::ScanMetrics};
 use skein_spans::schema::Column;
 use skein_summary::{
     calls::{call_needs, target_needs},
     tables::{name_needs, table_needs},
+    values::LargeHashes,
 };
 
 use super::reading::GroupRows;
@@ -26,14 +27,30 @@ pub(super) async fn read_rows(wanted: GroupRows) -> Result<RecordBatch> {
 
 /// Loads all columns of a whole row group.
 pub(super) async fn load_all(wanted: GroupRows) -> Result<Frame> {
-    let schema = wanted.source.schema();
+    let needs = all_needs(&wanted.source);
+    load(wanted, needs).await
+}
+
+/// Works like [`load_all`], but hashes long strings in place of expanding them.
+pub(super) async fn load_for_index(
+    wanted: GroupRows,
+    custom: Arc<[String]>,
+) -> Result<(Frame, LargeHashes)> {
+    let needs = all_needs(&wanted.source);
+    let mut frame = unloaded(&wanted);
+    let hashes = LargeHashes::load(&mut frame, wanted.group, needs, &custom).await?;
+    Ok((frame, hashes))
+}
+
+fn all_needs(source: &SourceRef) -> ColumnNeeds {
+    let schema = source.schema();
     let (mut columns, mut events) = (schema.columns(), Vec::new());
     // A frame loads the events by their parts.
     if schema.has(Column::Events) {
         columns.retain(|&column| column != Column::Events);
         events = schema.event_columns();
     }
-    load(wanted, ColumnNeeds { columns, events }).await
+    ColumnNeeds { columns, events }
 }
 
 /// Loads those columns of a whole row group that the conversion of a rollup needs.
@@ -60,8 +77,12 @@ pub(super) async fn load_for_targets(wanted: GroupRows) -> Result<Frame> {
 }
 
 async fn load(wanted: GroupRows, needs: ColumnNeeds) -> Result<Frame> {
-    let pool: Pool = Arc::new(Uncounted);
-    let mut frame = Frame::new(wanted.source, wanted.group, None, &pool);
+    let mut frame = unloaded(&wanted);
     frame.load(&needs, &ScanMetrics::default()).await?;
     Ok(frame)
+}
+
+fn unloaded(wanted: &GroupRows) -> Frame {
+    let pool: Pool = Arc::new(Uncounted);
+    Frame::new(wanted.source.clone(), wanted.group, None, &pool)
 }

@@ -102,8 +102,8 @@ impl Heap {
         })
     }
 
-    /// Appends the value of `reference` to `out`. Errors: see [`copy`](Self::copy).
-    fn copy_value(&self, reference: Reference<'_>, out: &mut Vec<u8>) -> Result<()> {
+    /// Appends the value of `reference` to `out`. Errors: `Data` if the heap lacks some of it.
+    pub fn copy_value(&self, reference: Reference<'_>, out: &mut Vec<u8>) -> Result<()> {
         reference.ranges().try_for_each(|range| self.copy(range, out))
     }
 

@@ -19,6 +19,7 @@ use super::slots;
 pub const FIELD_VALUES_MAX: usize = 2048;
 /// The longest value that is listed.
 pub(super) const VALUE_BYTES_MAX: usize = 512;
+const _: () = assert!(VALUE_BYTES_MAX < crate::values::PLACEHOLDER_BYTES);
 /// The most slots of a section.
 pub(super) const SLOTS_MAX: usize = 512;
 /// The most memory of all names, by [`entry_bytes`]: some 14,000 names.

@@ -38,7 +38,8 @@ const LINK_CLASS: u8 = 2 * FIELDS as u8;
 /// An n-gram is reduced to a code of this many bits, so that a small bitmap finds the distinct ones.
 const CODE_BITS: u32 = 17;
 
-fn field_of(key: &[u8]) -> Option<u8> {
+/// Returns the field of the attribute `key`, if its substrings are indexed.
+pub(crate) fn field_of(key: &[u8]) -> Option<u8> {
     KEYS.iter().position(|known| known.as_bytes() == key).map(|at| at as u8 + 1)
 }
 

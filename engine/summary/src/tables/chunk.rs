@@ -23,6 +23,7 @@ use crate::{
 
 /// A longer value is dropped, except in the tables of discarded spans by names.
 pub(super) const VALUE_BYTES_MAX: usize = 512;
+const _: () = assert!(VALUE_BYTES_MAX < crate::values::PLACEHOLDER_BYTES);
 
 /// A dimension with its value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

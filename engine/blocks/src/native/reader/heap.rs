@@ -103,6 +103,19 @@ impl BlockReader {
         Ok((whole, fetched))
     }
 
+    /// Reads `columns` of a row group with references in place of their large values, and the part of the heap
+    /// that these need. Cost: two requests. Errors: `Data`, or those of the store.
+    pub async fn read_with_heap(
+        &self,
+        group: usize,
+        columns: &[Column],
+    ) -> Result<(RecordBatch, Heap)> {
+        let held = HeldChunks::default();
+        let (batch, _) = self.read_unexpanded(group, (columns, &[]), Rows::All, &held).await?;
+        let (heap, _) = self.read_heap(&ranges_in(&batch)).await?;
+        Ok((batch, heap))
+    }
+
     /// Returns at least the rows in which an attribute or the status message among `columns` has `substring`,
     /// and the number of bytes fetched. Cost: two requests; no value is expanded, and each byte of the heap is
     /// searched at most once. Errors: `Data`, or those of the store.

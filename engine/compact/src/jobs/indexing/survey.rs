@@ -29,7 +29,7 @@ use crate::jobs::{
     HOUR_NANOS, SEGMENT_TIMES_MAX,
     calls::{CallsWriter, Candidate, TargetSearch, has_call_table},
     computed,
-    loading::load_all,
+    loading::load_for_index,
     reading::{GroupRows, bits_of, rows_in_group},
     span_table::Admission,
 };
@@ -90,15 +90,21 @@ pub(super) async fn read(
     let whole =
         |it: &SurveyedBlock| (it.meta.clone(), std::iter::once(0..it.meta.total_spans).collect());
     let wanted = members.iter().map(whole).collect();
-    let mut frames = indexing.reads.row_groups(wanted, READS_AT_ONCE, load_all);
+    let custom: Arc<[String]> = indexing.manifest.rollup_attributes.as_slice().into();
+    let load = move |rows: GroupRows| load_for_index(rows, custom.clone());
+    let mut frames = indexing.reads.row_groups(wanted, READS_AT_ONCE, load);
     let metas: Vec<&BlockMeta> = members.iter().map(|it| &*it.meta).collect();
     let admission = Admission::of(&metas, indexing.manifest, indexing.limits.tables, false);
     let mut spans = admission.builder(indexing.limits.job_bytes() / 6);
     let batch_start = first_of_patch_batch(members, indexing.limits.tables);
-    while let Some((GroupRows { block, source, group, .. }, frame)) = frames.try_next().await? {
+    while let Some((GroupRows { block, source, group, .. }, loaded)) = frames.try_next().await? {
+        let (frame, hashes) = loaded;
         let hidden = rows_in_group(&source, group, &members[block].hidden);
         let SurveyedBlock { serial, ref meta, .. } = members[block];
-        let decoded = computed(move || Ok((Arc::new(FrameAttributes::of(&frame)?), frame)));
+        let decoded = computed(move || {
+            let attributes = FrameAttributes::of(&frame)?.with_hashes(hashes);
+            Ok((Arc::new(attributes), frame))
+        });
         let (attributes, frame) = indexing.reads.checked(meta, decoded.await).await?;
         let is_admitted = admission.admits(meta);
         let admitted = is_admitted.then(|| (meta.clone(), frame.fork(), attributes.clone()));
