@@ -5,10 +5,16 @@ use std::ops::Range;
 
 use arrow::{array::BooleanBufferBuilder, buffer::BooleanBuffer};
 use skein_base::{error::Result, time::Window};
+use skein_blocks::native::index::RowGroup;
 use skein_source::{set::of_row_group, stats::ScanMetrics};
 use skein_spans::schema::Column;
 
 use super::{ColumnNeeds, Frame};
+
+/// Returns false if all traces of the row group start in `window`, so that it leaves out no row.
+pub fn cuts(window: Window, rows: &RowGroup) -> bool {
+    rows.trace_start_min < window.start_unix_nano() || rows.trace_start_max > window.end_unix_nano()
+}
 
 /// Returns the rows of `frame` whose trace overlaps `window`, without the rows in `excluded`. The
 /// traces of these rows are read elsewhere, see
@@ -25,8 +31,7 @@ pub async fn active_rows(
     let rows = frame.source().row_groups()[group];
     let mut active = BooleanBuffer::new_set(frame.len());
     if let Some(window) = window
-        && (rows.trace_start_min < window.start_unix_nano()
-            || rows.trace_start_max > window.end_unix_nano())
+        && cuts(window, &rows)
     {
         let needs = ColumnNeeds {
             columns: vec![Column::TraceStart, Column::TraceDuration],

@@ -50,6 +50,7 @@ use datafusion::{
 };
 
 pub mod analysis;
+pub mod cached_groups;
 mod compare_hints;
 pub mod compare_passes;
 pub mod deadline;

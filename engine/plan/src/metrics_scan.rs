@@ -54,6 +54,7 @@ use skein_traceql::{FieldExpr, MetricsFunction};
 pub use self::running::row_groups_in;
 use self::{indexed_plan::IndexedPlan, running::Running};
 use super::{
+    cached_groups::cache_of,
     required::{required_by, span_filters_of},
     sampled_blocks::keep_sample,
     scan::{Partition, ScanWork, WASTED_BYTES_MAX},
@@ -136,8 +137,7 @@ impl MetricsWork {
     }
 
     fn cache(&self) -> Option<&PartialCache> {
-        let cache = self.sources.resolver().result_cache()?.downcast_ref::<PartialCache>();
-        cache.filter(|it| it.is_enabled())
+        cache_of(&self.sources)
     }
 }
 

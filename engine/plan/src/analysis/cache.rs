@@ -16,6 +16,8 @@ use skein_series::cache::PartialCache;
 use skein_source::set::SourceSet;
 use skein_spans::BlockId;
 
+use crate::cached_groups::cache_of;
+
 /// Steps of one length share this many entries, so a new step replaces one that no window needs.
 const STEP_ENTRIES: u64 = 128;
 /// Reads whose numbers of steps round up to the same multiple of this fold about the same services.
@@ -46,7 +48,7 @@ pub(super) struct StepSlot {
 impl<'a> AnalysisCache<'a> {
     /// Returns None if the cache is disabled.
     pub(super) fn of(sources: &'a SourceSet, window: Window) -> Option<Self> {
-        let entries = sources.resolver().result_cache()?.downcast_ref::<PartialCache>()?;
+        let entries = cache_of(sources)?;
         // A mask may hide its traces only between two analyses, but segments name it until it has
         // emptied the cache.
         let segments = sources.indexed().into_iter().flat_map(|part| &part.segments);
@@ -54,7 +56,7 @@ impl<'a> AnalysisCache<'a> {
         let hiding = deletions.len();
         deletions.extend(segments.flat_map(|segment| &segment.purged_of));
         let erasures = digest((deletions, hiding));
-        entries.is_enabled().then_some(Self { entries, sources, window, erasures })
+        Some(Self { entries, sources, window, erasures })
     }
 
     fn get(&self, name: &str, version: Version) -> Option<Vec<u8>> {

@@ -20,13 +20,13 @@ use skein_base::{
 use skein_catalog::ranges::Ranges;
 use skein_eval::{ColumnNeeds, Frame, active_rows};
 use skein_series::{
-    cache::{Found, Origin, PartialCache, QueriedGroup, Slot},
+    cache::{Found, PartialCache, Slot},
     compare::{Compared, needs_of_intrinsics},
     observe::{Observer, Reuse},
 };
 use skein_source::{
     SourceRef,
-    set::{ScanUnit, SourceKind, Trees, of_row_group},
+    set::{ScanUnit, Trees, of_row_group},
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
@@ -34,7 +34,7 @@ use skein_summary::tables::{TableGroup, rows_starting_in};
 use skein_traceql::MetricsFunction;
 
 use super::{HELD, MetricsWork};
-use crate::{compare_hints::CompareHints, scan::Partition};
+use crate::{cached_groups::queried_group, compare_hints::CompareHints, scan::Partition};
 
 /// The result of looking at one row group.
 pub(super) enum Observed {
@@ -161,21 +161,8 @@ impl Scan {
     fn cache_slot(&self, unit: ScanUnit, source: &SourceRef) -> Option<(&PartialCache, Slot)> {
         let cache = self.work.cache()?;
         let Reuse { shape, by_window } = self.reuse.as_ref()?;
-        let origin = match *self.work.sources.kind(unit.source) {
-            SourceKind::Block(id) => Origin::Block(id),
-            SourceKind::Merged(digest) => Origin::Merged(digest?),
-            SourceKind::Live => return None,
-        };
-        let rows = &source.row_groups()[unit.group];
-        let own = |row: usize| (row - rows.first_row as usize) as u32;
-        let excluded: Vec<(u32, u32)> =
-            of_row_group(self.work.sources.excluded_rows(unit.source, source), rows)
-                .iter()
-                .map(|range| (own(range.start), own(range.end)))
-                .collect();
-        if excluded.iter().map(|(start, end)| end - start).sum::<u32>() == rows.rows {
-            return None;
-        }
+        let queried = queried_group(&self.work.sources, unit, source)?;
+        let rows = queried.rows;
         let mut shape = shape.clone();
         let starts = Ranges::seconds(rows.trace_start_min.saturating_sub(1), rows.trace_end_max);
         let (covered, unweighted) = (self.work.covered_in(unit), self.work.unweighted_in(unit));
@@ -194,7 +181,6 @@ impl Scan {
             parts.hash(&mut hasher);
             shape = format!("{shape} | without trees {}", hasher.finish()).into();
         }
-        let queried = QueriedGroup { origin, group: unit.group, rows, excluded };
         Some((cache, cache.slot(queried, &shape, &self.work.intervals, *by_window)?))
     }
 
