@@ -147,7 +147,8 @@ async fn sql(reader: &Reader, tenant: &TenantId, text: &str) -> Answer {
         let mut rows: Vec<String> =
             batches.iter().flat_map(texts_of).map(|row| row.join(", ")).collect();
         rows.sort();
-        Ok((rows, run.cost.stats().await.unwrap().row_groups))
+        let stats = run.cost.stats().await.unwrap();
+        Ok((rows, stats.row_groups + stats.row_groups_cached))
     };
     reader.query(tenant, query).await.expect(text)
 }

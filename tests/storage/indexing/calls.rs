@@ -165,7 +165,8 @@ async fn ask(engine: &dyn SqlService, text: &str) -> (Vec<String>, u64) {
     let mut lines: Vec<String> =
         table.lines().filter(|it| it.starts_with('|')).skip(1).map(str::to_owned).collect();
     lines.sort();
-    (lines, rows.cost.stats().await.unwrap().row_groups)
+    let stats = rows.cost.stats().await.unwrap();
+    (lines, stats.row_groups + stats.row_groups_cached)
 }
 
 #[test]

@@ -198,7 +198,8 @@ async fn ask(service: &dyn SqlService, text: &str) -> Answer {
         }
     }
     rows.sort();
-    let row_groups = run.cost.stats().await.unwrap().row_groups;
+    let stats = run.cost.stats().await.unwrap();
+    let row_groups = stats.row_groups + stats.row_groups_cached;
     Answer { schema: run.schema, rows, row_groups }
 }
 
