@@ -19,6 +19,7 @@
 //! | `edges` | the step that retention cuts does not show as a drop |
 //! | `quantiles` | quantiles are close to exact percentiles, and the same in every storage state |
 //! | `tables` | rollup tables give the answers of a scan, and spare it |
+//! | `refreshed_sql` | a refreshed page reads only new row groups, and sees every change |
 //! | `small_tenants` | the month of a small tenant takes few requests |
 //! | `migration` | the rollups of released versions keep their counts while they are converted |
 //! | `erasing` | deleted and masked text leaves all objects of the store |
@@ -51,6 +52,7 @@ mod progress;
 mod quantiles;
 mod rates;
 mod recorded;
+mod refreshed_sql;
 mod repair;
 mod restoring;
 mod seeded;

@@ -19,9 +19,12 @@
 //! The one exception is recorded in the entry: `compare()` leaves out the values of attributes with
 //! a [`HighCardinality`], and such an entry serves only queries that have found the same.
 //!
-//! The counts and answers of incident detection, called baselines here, share the cache. They are exempt from PC-1, and expire.
+//! The counts of incident detection, called baselines here, share the cache. They are exempt from PC-1, and expire.
+//! The `rows` of SQL scans share it too.
 //!
 //! [`Partial::to_batch`]: super::partial::Partial::to_batch
+
+mod rows;
 
 use std::{
     ops::RangeInclusive,
@@ -45,6 +48,7 @@ use skein_base::{
 use skein_blocks::native::index::RowGroup;
 use skein_spans::BlockId;
 
+pub use self::rows::RowsSlot;
 use super::{batch, compare::HighCardinality, packed::PackedBatch};
 
 /// The most intervals per entry. This is enough for rows of a day in steps of 6 s. The limit is
@@ -109,6 +113,8 @@ enum Grid {
     /// The intervals of a window that cuts the row group, if spans outside the window must not be
     /// counted.
     Window(Intervals),
+    /// No intervals: the entry has the rows of a SQL scan.
+    Rows,
 }
 
 #[derive(Debug)]
@@ -134,10 +140,11 @@ const BASELINE_FOR: Duration = Duration::from_secs(7 * 3600);
 const TOO_LARGE_FOR: Duration = Duration::from_secs(300);
 
 /// How long the series of merged traces are kept after their last use. They become useless when
-/// their blocks change, because the traces are then merged again under another digest.
-const MERGED_FOR: Duration = Duration::from_secs(300);
+/// their blocks change, because the traces are then merged again under another digest. Rows are kept
+/// as long, because most statements are never repeated.
+const UNUSED_FOR: Duration = Duration::from_secs(300);
 
-/// Lets entries expire whose series are too large or come from merged traces, and baselines.
+/// Lets entries expire whose series are too large or come from merged traces, rows, and baselines.
 struct Expiring;
 
 impl Expiry<Key, Entry> for Expiring {
@@ -145,7 +152,8 @@ impl Expiry<Key, Entry> for Expiring {
         match entry {
             Entry::TooLarge => Some(TOO_LARGE_FOR),
             Entry::Baseline(_) => Some(BASELINE_FOR),
-            Entry::Kept(..) => matches!(key.origin, Some(Origin::Merged(_))).then_some(MERGED_FOR),
+            Entry::Kept(..) if key.grid == Grid::Rows => Some(UNUSED_FOR),
+            Entry::Kept(..) => matches!(key.origin, Some(Origin::Merged(_))).then_some(UNUSED_FOR),
         }
     }
 
@@ -158,7 +166,7 @@ impl Expiry<Key, Entry> for Expiring {
         _: Instant,
     ) -> Option<Duration> {
         match entry {
-            Entry::Kept(..) => left.map(|_| MERGED_FOR),
+            Entry::Kept(..) => left.map(|_| UNUSED_FOR),
             Entry::TooLarge | Entry::Baseline(_) => left,
         }
     }
@@ -246,11 +254,14 @@ impl PartialCache {
     /// If the cache is nearly full, frees up to a third of it from idle series, the oldest first. Once a
     /// block is indexed, tables replace its series, but their frequency would keep all new ones out.
     fn evict_idle(&self, now_seconds: u64) {
+        self.evict_idle_from(self.bytes_max - 2 * (self.bytes_max / ENTRY_PART), now_seconds);
+    }
+
+    /// Works like [`evict_idle`](Self::evict_idle) for a cache that counts as full at `full_bytes`.
+    fn evict_idle_from(&self, full_bytes: u64, now_seconds: u64) {
         let mut bytes = self.entries.weighted_size();
         let due = |last: u64| (now_seconds >= last + SWEEP_SECONDS).then_some(now_seconds);
-        if bytes < self.bytes_max - 2 * (self.bytes_max / ENTRY_PART)
-            || self.swept_seconds.try_update(Relaxed, Relaxed, due).is_err()
-        {
+        if bytes < full_bytes || self.swept_seconds.try_update(Relaxed, Relaxed, due).is_err() {
             return;
         }
         let mut idle = Vec::new();
@@ -362,11 +373,15 @@ impl PartialCache {
             packed.compress()?;
         }
         self.evict_idle(now);
-        let packed =
-            Entry::Kept(Arc::new(KeptSeries { packed, used_seconds: now.into() }), slot.known);
-        let fits = u64::from(weight(&slot.key, &packed)) <= self.bytes_max / ENTRY_PART;
-        self.entries.insert(slot.key, if fits { packed } else { Entry::TooLarge });
+        let kept = KeptSeries { packed, used_seconds: now.into() };
+        self.insert(slot.key, Entry::Kept(Arc::new(kept), slot.known));
         Ok(in_query)
+    }
+
+    /// Stores `entry`, or the fact that it is too large.
+    fn insert(&self, key: Key, entry: Entry) {
+        let fits = u64::from(weight(&key, &entry)) <= self.bytes_max / ENTRY_PART;
+        self.entries.insert(key, if fits { entry } else { Entry::TooLarge });
     }
 
     fn should_compress(&self, packed: &PackedBatch, rows: usize) -> bool {

@@ -48,7 +48,7 @@ use super::{
     link_forecast::LinkForecast,
     link_targets::{LinkResolver, Links, Resolved, SharedResolver, TargetTable},
     pushdown::ScanBounds,
-    scan::{SpanRows, SqlScan, slices},
+    scan::{CachedRows, RowChoice, SpanRows, SqlScan, slices},
 };
 use skein_plan::{
     scan::{Partition, SourceScanExec},
@@ -349,7 +349,10 @@ async fn calls_in(scan: Arc<SqlScan>, unit: ScanUnit, partition: Partition) -> R
     if scan.rows == SpanRows::Calls {
         // The query has run already.
         let of_chosen = SqlScan { pipeline: None, ..SqlScan::clone(&scan) };
-        let calls = of_chosen.rows_in_frame(&mut frame, group, &chosen, metrics, pool).await?;
+        // The calls that links make are not cached, because they depend on other row groups.
+        let entry = CachedRows::of(&scan, unit, RowChoice::default()).await?;
+        let read = of_chosen.rows_in_frame(&mut frame, group, &chosen, metrics, pool).boxed();
+        let calls = CachedRows::or_read(entry, read, metrics, &partition).await?;
         found.calls.extend(calls);
     }
     metrics.busy(watch.elapsed());

@@ -15,10 +15,12 @@ const METRICS: [&str; 4] = [
     "{ } >> { } | count_over_time()",
 ];
 
-const STATEMENTS: [&str; 6] = [
+const STATEMENTS: [&str; 7] = [
     "SELECT count(*) FROM spans",
     "SELECT name, status_message, \"span.token\", count(*) FROM spans GROUP BY 1, 2, 3",
     "SELECT trace_id FROM traces",
+    // With a time range, the rows of the scan are cached.
+    "SELECT name, status_message FROM spans WHERE start_time > to_timestamp(1)",
     "SELECT trace_id, span_id FROM spans ORDER BY start_time DESC LIMIT 9",
     "SELECT count(*) FROM events",
     "SELECT trace_id, span_id FROM traceql('{ event.token =~ \"key.*\" }')",

@@ -44,7 +44,7 @@ use super::Plan;
 use crate::{
     error::sql_error,
     guards::guarded,
-    scan::{SqlScan, slices},
+    scan::{CachedRows, RowChoice, SqlScan, slices},
 };
 
 /// The rows of each input in one row group.
@@ -87,15 +87,14 @@ impl PerTraceScan {
             // Only the first input counts the row group and its spans.
             let later = ScanMetrics::default();
             let metrics = if rows.is_empty() { &*partition.metrics } else { &later };
-            let batch = if input.is_distinct {
-                input
-                    .scan
-                    .traces_in_group(unit, &self.skipped, metrics, partition.pool())
-                    .boxed()
-                    .await?
+            let read = if input.is_distinct {
+                input.scan.traces_in_group(unit, &self.skipped, metrics, partition.pool()).boxed()
             } else {
-                input.scan.rows_in_group(unit, &self.skipped, metrics, partition.pool()).await?
+                input.scan.rows_in_group(unit, &self.skipped, metrics, partition.pool()).boxed()
             };
+            let choice = RowChoice { skipped: &self.skipped, is_distinct: input.is_distinct };
+            let entry = CachedRows::of(&input.scan, unit, choice).await?;
+            let batch = CachedRows::or_read(entry, read, metrics, &partition).await?;
             let ScanStats { bytes, reads, .. } = later.snapshot();
             partition.metrics.add(&ScanStats { bytes, reads, ..ScanStats::default() });
             if batch.is_none() && input.is_required {

@@ -8,10 +8,14 @@
 //! 4. The `conditions` drop rows. They are expressions of SQL, so no filter need follow the scan.
 //! 5. For `ORDER BY … LIMIT`, only the `best_rows` stay.
 //! 6. The columns of the result are made, for `wide_rows` in pieces.
+//!
+//! `cached_rows` spares all steps for a row group that the same scan has read before.
 
 mod best_rows;
+mod cached_rows;
 mod conditions;
 mod expression;
+mod expression_key;
 mod filtering;
 mod index_terms;
 mod like;
@@ -56,7 +60,12 @@ use skein_source::{
 use skein_spans::{TraceId, schema::Column};
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Pipeline};
 
-pub(super) use self::{best_rows::KeepBestRows, conditions::is_fit, like::pattern_of};
+pub(super) use self::{
+    best_rows::KeepBestRows,
+    cached_rows::{CachedRows, RowChoice},
+    conditions::is_fit,
+    like::pattern_of,
+};
 pub use self::{
     best_rows::{BestOrder, BestRows},
     conditions::Condition,
@@ -152,8 +161,13 @@ impl SqlScan {
     ) -> Result<Option<FoundRows>> {
         stop::check()?;
         let (metrics, pool) = (&*partition.metrics, partition.pool());
-        if self.rows == SpanRows::PeerCalls {
-            let batch = peer_calls(self, unit, metrics, pool).boxed().await?;
+        let entry = CachedRows::of(self, unit, RowChoice::default()).await?;
+        if entry.is_some() || self.rows == SpanRows::PeerCalls {
+            let read = match self.rows {
+                SpanRows::PeerCalls => peer_calls(self, unit, metrics, pool).boxed(),
+                _ => self.rows_in_group(unit, &[], metrics, pool).boxed(),
+            };
+            let batch = CachedRows::or_read(entry, read, metrics, partition).await?;
             return Ok(batch.map(|batch| FoundRows { batch, later: None, ranks: Vec::new() }));
         }
         let (source, group) = (self.sources.sources().await?[unit.source].clone(), unit.group);

@@ -1,0 +1,162 @@
+//! Keeps the rows of a scan in the [`PartialCache`], by row group, so that a refreshed page or rule
+//! reads only the row groups that are new, changed, or cut by its time range.
+//!
+//! The rest of the plan gets the same rows in the same order, and runs as always. The key has the row
+//! group with its excluded rows, and each setting of the scan that can change its rows there. A window
+//! that contains the row group changes none, and neither does a condition that its statistics prove.
+//! So the key stays the same while a time range moves.
+//!
+//! Only scans of a time range are cached, and only results that are much smaller than their spans.
+
+use arrow::{
+    array::ArrayRef,
+    record_batch::{RecordBatch, RecordBatchOptions},
+};
+use futures::future::BoxFuture;
+use skein_base::{error::Result, memory::Reservation};
+use skein_eval::active::cuts;
+use skein_plan::{
+    cached_groups::{cache_of, queried_group},
+    scan::{Partition, ScanWork},
+};
+use skein_series::cache::{PartialCache, RowsSlot};
+use skein_source::{SourceRef, set::ScanUnit, stats::ScanMetrics};
+use skein_spans::TraceId;
+
+use super::{SpanRows, SqlScan, expression_key::key_of, rows_of_traces};
+use crate::{arrays::only_own_texts, columns::schema_of, widths::Repeats};
+
+/// Scans with more columns return spans, and do not add them up.
+const COLUMNS_MAX: usize = 24;
+/// The rows of a row group may take this much for each of its spans, and [`SMALL_BYTES`] more.
+const BYTES_PER_SPAN_MAX: usize = 32;
+const SMALL_BYTES: usize = 64 << 10;
+/// A scan stores rows only until it has read this many spans. Those of a longer one would not fit, and
+/// packing them would slow it down.
+const STORED_SPANS_MAX: u64 = 4 << 20;
+
+/// Says which rows of a row group are read.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RowChoice<'a> {
+    /// Traces that are left out, beyond the excluded rows of the source.
+    pub(crate) skipped: &'a [TraceId],
+    /// True if there is only one row per trace.
+    pub(crate) is_distinct: bool,
+}
+
+/// The cache entry for the rows of one scan in one row group.
+pub(crate) struct CachedRows<'a> {
+    scan: &'a SqlScan,
+    cache: &'a PartialCache,
+    slot: RowsSlot,
+    bytes_max: usize,
+}
+
+impl<'a> CachedRows<'a> {
+    /// Returns None if the rows are not cached. Errors: those of opening the sources.
+    pub(crate) async fn of(
+        scan: &'a SqlScan,
+        unit: ScanUnit,
+        choice: RowChoice<'_>,
+    ) -> Result<Option<Self>> {
+        let Some(cache) = cache_of(&scan.sources).filter(|_| is_cached(scan)) else {
+            return Ok(None);
+        };
+        let source = &scan.sources.sources().await?[unit.source];
+        // The next scan skips such a row group as fast again.
+        if scan.ruled_out(source, unit.group).is_some() {
+            return Ok(None);
+        }
+        Ok(queried_group(&scan.sources, unit, source).and_then(|queried| {
+            let bytes_max = queried.rows.rows as usize * BYTES_PER_SPAN_MAX + SMALL_BYTES;
+            let slot = RowsSlot::new(queried, &shape_of(scan, source, unit.group, choice)?);
+            Some(Self { scan, cache, slot, bytes_max })
+        }))
+    }
+
+    /// Returns the rows of `entry`, and counts that in `metrics`. If it has none yet, or there is no
+    /// entry, returns those of `read`. Errors: those of `read`, `Exhausted`.
+    pub(crate) async fn or_read(
+        entry: Option<Self>,
+        read: BoxFuture<'_, Result<Option<RecordBatch>>>,
+        metrics: &ScanMetrics,
+        partition: &Partition,
+    ) -> Result<Option<RecordBatch>> {
+        let Some(entry) = entry else { return read.await };
+        let schema = schema_of(&entry.scan.columns);
+        if let Some(rows) = entry.cache.rows(&entry.slot, schema.clone())? {
+            metrics.row_group_cached();
+            let memory = Reservation::new("rows of a SQL scan", partition.pool());
+            return (rows.num_rows() > 0).then(|| memory.attach(rows)).transpose();
+        }
+        let rows = read.await?;
+        if partition.metrics.snapshot().spans <= STORED_SPANS_MAX {
+            entry.store(rows.clone().unwrap_or_else(|| RecordBatch::new_empty(schema)))?;
+        }
+        Ok(rows)
+    }
+
+    fn store(self, rows: RecordBatch) -> Result<()> {
+        let bytes = Repeats::Views.batch_bytes(&rows);
+        if bytes > self.bytes_max || !self.cache.admits_rows(&self.slot, bytes) {
+            return Ok(());
+        }
+        // Shared texts may hold the memory of this query, or be those of a trace that is deleted later.
+        let columns: Vec<ArrayRef> =
+            rows.columns().iter().map(only_own_texts).collect::<Result<_>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+        let own = RecordBatch::try_new_with_options(rows.schema(), columns, &options)?;
+        self.cache.put_rows(self.slot, &own)
+    }
+}
+
+/// Returns true if `scan` reads all of a time range, and has few columns.
+fn is_cached(scan: &SqlScan) -> bool {
+    !matches!(scan.rows, SpanRows::LinkedCalls | SpanRows::LlmCalls)
+        && ScanWork::window(scan).is_some()
+        && scan.limit.is_none()
+        && scan.best.is_none()
+        && scan.bounds.traces.is_none()
+        && scan.columns.len() <= COLUMNS_MAX
+}
+
+/// Returns a text with all settings on which the rows of `scan` in a row group depend. Returns None if
+/// a condition has no exact text.
+fn shape_of(
+    scan: &SqlScan,
+    source: &SourceRef,
+    group: usize,
+    choice: RowChoice<'_>,
+) -> Option<String> {
+    // No `..`: a new setting must be considered here.
+    let SqlScan {
+        sources,
+        level,
+        columns,
+        rows,
+        pipeline,
+        window,
+        bounds,
+        conditions: _,
+        best: _,
+        limit: _,
+        linked: _,
+    } = scan;
+    let mut conditions: Vec<(String, Vec<String>)> = Vec::new();
+    for condition in scan.open_conditions(source, group) {
+        let expression = condition.expression();
+        let tested = serde_json::to_string(expression.columns()).ok()?;
+        conditions.push((tested, key_of(expression.expr())?));
+    }
+    let shape = (
+        sources.tenant().as_str(),
+        (level, rows, choice.is_distinct),
+        serde_json::to_string(columns).ok()?,
+        pipeline.as_ref().map(ToString::to_string),
+        window.filter(|&window| cuts(window, &source.row_groups()[group])),
+        bounds.filter.as_ref().map(ToString::to_string),
+        conditions,
+        rows_of_traces(choice.skipped, source, group),
+    );
+    Some(format!("{shape:?}"))
+}
