@@ -135,6 +135,87 @@ fn any_separator_may_stand_between_the_groups_of_a_card() {
     }
 }
 
+/// Returns a number of `length` digits that begins with `prefix`. Its check digit is found by trying all.
+fn with_checksum(prefix: &str, length: usize) -> String {
+    let start: String =
+        prefix.chars().chain("7391528460".chars().cycle()).take(length - 1).collect();
+    let is_valid = |number: &String| {
+        let doubled = [0, 2, 4, 6, 8, 1, 3, 5, 7, 9];
+        let digits = number.bytes().rev().map(|digit| usize::from(digit - b'0')).enumerate();
+        let sum: usize = digits.map(|(at, it)| if at % 2 == 1 { doubled[it] } else { it }).sum();
+        sum.is_multiple_of(10)
+    };
+    (0..10).map(|last| format!("{start}{last}")).find(is_valid).unwrap()
+}
+
+#[test]
+fn the_cards_of_each_network_are_found_without_a_label() {
+    let of_16 = "1946 2200 2205 2221 2720 30 3528 353 357111 36 4 5018 5019 506099 508 51 55 5614 5893 \
+                 6011 604 606282 62 636 644 65 6759 81 82 8600 9704 9792 9860";
+    for (prefixes, length) in
+        [("4", 13), ("30 36 38 39", 14), ("1354 1920 34 36 37", 15), (of_16, 16)]
+    {
+        for number in prefixes.split(' ').map(|prefix| with_checksum(prefix, length)) {
+            assert_eq!(redacted(&format!("is {number} ok")), "is [redacted] ok", "{number}");
+        }
+    }
+    for printed in ["9792 7743 4725 4982", "1354 39140 089614", "1354-3914-0089-614"] {
+        assert_eq!(redacted(printed), "[redacted]");
+    }
+}
+
+#[test]
+fn a_label_makes_a_card_of_any_number_with_a_checksum_except_a_time() {
+    for length in 13..=19 {
+        let number = with_checksum("7083", length);
+        for label in ["card ", "PAN=", "got {creditCardNumber: "] {
+            assert_eq!(redacted(&format!("{label}{number}")), format!("{label}[redacted]"));
+        }
+        for label in ["", "payment ", "discarded ", "card 7 of order ", "span has the long serial "]
+        {
+            let text = format!("{label}{number}");
+            assert_eq!(redacted(&text), text);
+        }
+        let with =
+            |card: &str| json!({ "card.number": card, "card": { "no": card }, "id": number });
+        assert_attributes(&detectors(), &with(&number), &with("[redacted]"));
+    }
+    for length in [13, 16, 19] {
+        let time = json!({ "card.added": with_checksum("1767", length) });
+        assert_attributes(&detectors(), &time, &time);
+    }
+}
+
+#[test]
+fn cards_are_found_in_the_data_of_stripes_and_chips() {
+    for (before, after) in [
+        ("4111111111111111D27121010000", "[redacted]"),
+        ("378282246310005d2712101123456f", "[redacted]f"),
+        (";6205500000000000004=27121010000?", ";[redacted]?"),
+        ("%B378282246310005^DOE/J^2712", "%B[redacted]^DOE/J^2712"),
+        ("%B6205500000000000004^DOE/J^2712", "%B[redacted]^DOE/J^2712"),
+        ("9F6B0E4111111111111111D2712101000F9F26", "9F6B0E[redacted]F9F26"),
+        ("700E570C4111111111111111D2712101", "700E570C[redacted]"),
+        ("57104111111111111111D27121010000000F", "5710[redacted]F"),
+        ("57 0C 41 11 11 11 11 11 11 11 D2 71 21 01 5F 20", "57 0C [redacted] 5F 20"),
+        ("820219805A0841111111111111115F2403271231", "820219805A08[redacted]5F2403271231"),
+        ("5a08378282246310005f5f3401", "5a08[redacted]5f3401"),
+        ("5A0A6205500000000000004F", "5A0A[redacted]"),
+        ("5A 08 41 11 11 11 11 11 11 11 5F 24", "5A 08 [redacted] 5F 24"),
+        ("378282246310005F", "[redacted]F"),
+        ("4111111111111111FFFF", "[redacted]FFFF"),
+    ] {
+        assert_eq!(redacted(before), after);
+    }
+    for id in [
+        "4111111111111111d27991010000abcd",
+        "4111111111111111f0e1d2c3b4a59687",
+        "5a084111111111111112cdef01234567",
+    ] {
+        assert_eq!(redacted(id), id);
+    }
+}
+
 /// Converts strings, arrays and objects.
 fn any_value(json: &Json) -> AnyValue {
     let value = match json {

@@ -1,15 +1,19 @@
-//! Finds the numbers of payment cards: 13 to 19 digits with the prefix and length of a card network and a
-//! valid Luhn checksum, contiguous or in the groups that are printed on cards.
+//! Finds the numbers of payment cards: 13 to 19 digits with a valid Luhn checksum, contiguous, in the groups that
+//! are printed on cards, or in [card data](super::card_data).
 //!
-//! One in ten random numbers has a valid checksum, so the surroundings count too: the digits of fractions
-//! and of hexadecimal ids are no card number. No network begins with 1, as Unix times do.
+//! One in ten random numbers has a valid checksum. So a number also needs the prefix and length of a network, or
+//! a word that calls it a card. Unix times and the digits of fractions and hexadecimal ids are no card numbers.
 
 use std::ops::Range;
 
-use super::{leading, strip_ending, trailing};
+use super::{
+    card_data,
+    card_networks::{has_checksum, is_issued},
+    leading, strip_ending, trailing,
+};
 
 pub(super) const DIGITS_MIN: usize = 13;
-const DIGITS_MAX: usize = 19;
+pub(super) const DIGITS_MAX: usize = 19;
 /// Longer numbers are rare on cards, and common as 64-bit ids.
 const USUAL_DIGITS_MAX: usize = 16;
 
@@ -18,10 +22,11 @@ const SEPARATORS: &[u8] = b" \t\r\n-._+/\\";
 const SEPARATORS_MAX: usize = 12;
 
 /// The lengths of the groups, longest number first.
-const LAYOUTS: [&[usize]; 8] = [
+const LAYOUTS: [&[usize]; 9] = [
     &[4, 4, 4, 4, 3],
     &[4, 4, 4, 4],
     &[4, 6, 5],
+    &[4, 5, 6],
     &[4, 4, 4, 3],
     &[4, 6, 4],
     &[4, 4, 4, 2],
@@ -29,9 +34,13 @@ const LAYOUTS: [&[usize]; 8] = [
     &[4, 3, 3, 3],
 ];
 
-/// The words that make a long number a card number, in its key or within [`CONTEXT_BYTES`] before it.
-const CONTEXT_WORDS: [&str; 5] = ["card", "payment", "visa", "unionpay", "maestro"];
+/// The words that make a long number of a network a card number, in its key or within [`CONTEXT_BYTES`] before it.
+/// So do those of [`names_card`].
+const CONTEXT_WORDS: [&str; 4] = ["payment", "visa", "unionpay", "maestro"];
 const CONTEXT_BYTES: usize = 64;
+/// A word calls a number of any prefix a card if it is this close, with no other number between them.
+const LABEL_BYTES: usize = 24;
+const UNRELATED_WORDS: [&str; 3] = ["discard", "wildcard", "cardinal"];
 
 /// The endings of keys whose values are hexadecimal ids, some of which have only decimal digits.
 const ID_KEYS: [&str; 5] = ["span_id", "spanid", "span.id", "parent_id", "parentid"];
@@ -41,33 +50,36 @@ pub(super) fn find(text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
     while let Some(skipped) = text[done..].iter().position(u8::is_ascii_digit) {
         let start = done + skipped;
         let digits = digits_at(text, start);
-        let found = number_at(text, key, start, digits);
+        let found = card_data::around(text, start..start + digits)
+            .or_else(|| number_at(text, key, start, digits));
         done = found.as_ref().map_or(start + digits, |found| found.end);
         out.extend(found);
     }
 }
 
-fn digits_at(text: &[u8], start: usize) -> usize {
+pub(super) fn digits_at(text: &[u8], start: usize) -> usize {
     leading(&text[start..], usize::MAX, |byte| byte.is_ascii_digit())
 }
 
 /// Returns the card number that begins with the run of `digits` at `start`.
 fn number_at(text: &[u8], key: &[u8], start: usize, digits: usize) -> Option<Range<usize>> {
     if digits == 4 {
-        return LAYOUTS.iter().find_map(|layout| grouped_at(text, start, layout));
+        return LAYOUTS.iter().find_map(|layout| grouped_at(text, key, start, layout));
     }
     let number = start..start + digits;
-    let is_card = (DIGITS_MIN..=DIGITS_MAX).contains(&digits)
-        && is_valid(&text[number.clone()])
-        && !is_in_fraction(text, &number)
-        && !is_in_id(text, key, &number)
-        && (digits <= USUAL_DIGITS_MAX
-            || mentions_card(key)
-            || mentions_card(context(text, start)));
-    is_card.then_some(number)
+    let run = &text[number.clone()];
+    if !(DIGITS_MIN..=DIGITS_MAX).contains(&digits) || is_unix_time(run) || !has_checksum(run) {
+        return None;
+    }
+    let is_card = if is_issued(run) {
+        digits <= USUAL_DIGITS_MAX || mentions_card(key) || mentions_card(context(text, start))
+    } else {
+        is_called_card(text, key, start)
+    };
+    (is_card && !is_in_fraction(text, &number) && !is_in_id(text, key, &number)).then_some(number)
 }
 
-fn grouped_at(text: &[u8], start: usize, layout: &[usize]) -> Option<Range<usize>> {
+fn grouped_at(text: &[u8], key: &[u8], start: usize, layout: &[usize]) -> Option<Range<usize>> {
     let mut digits = [0; DIGITS_MAX];
     let mut count = 0;
     let mut end = start;
@@ -84,24 +96,14 @@ fn grouped_at(text: &[u8], start: usize, layout: &[usize]) -> Option<Range<usize
     }
     // The first and the last part of a UUID have 8 and 12 characters.
     let is_in_uuid = [start..start + 4, end - 1..end].iter().any(|part| hex_word(text, part) >= 8);
-    (is_valid(&digits[..count]) && !is_in_uuid).then_some(start..end)
+    let digits = &digits[..count];
+    let is_card = has_checksum(digits) && (is_issued(digits) || is_called_card(text, key, start));
+    (is_card && !is_in_uuid).then_some(start..end)
 }
 
-/// Returns true if a network issues such numbers, and the checksum is right.
-fn is_valid(digits: &[u8]) -> bool {
-    let prefix = digits[..4].iter().fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
-    let is_issued = match digits.len() {
-        13 => matches!(prefix, 4000..=4999),
-        14 => matches!(prefix, 3000..=3059 | 3095 | 3600..=3699 | 3800..=3999),
-        15 => matches!(prefix, 3400..=3499 | 3700..=3799),
-        16 => matches!(prefix, 2200..=2720 | 3000..=3099 | 3500..=3699 | 3800..=6999 | 8100..=8299),
-        _ => matches!(prefix, 3528..=3589 | 4000..=5099 | 5600..=6999),
-    };
-    let term = |(at, digit): (usize, &u8)| {
-        let value = u32::from(digit - b'0') << (at % 2);
-        value / 10 + value % 10
-    };
-    is_issued && digits.iter().rev().enumerate().map(term).sum::<u32>().is_multiple_of(10)
+/// Returns true for milliseconds, microseconds and nanoseconds between 2001 and 2033, unless a network has them.
+fn is_unix_time(digits: &[u8]) -> bool {
+    matches!(digits.len(), 13 | 16 | 19) && digits.starts_with(b"1") && !is_issued(digits)
 }
 
 /// Returns true for either side of a decimal point, except in a whole number that ends with `.0`.
@@ -135,8 +137,26 @@ fn context(text: &[u8], start: usize) -> &[u8] {
 }
 
 fn mentions_card(text: &[u8]) -> bool {
-    let has =
-        |word: &&str| text.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
-    let mut words = text.split(|byte| !byte.is_ascii_alphabetic());
-    CONTEXT_WORDS.iter().any(has) || words.any(|word| word.eq_ignore_ascii_case(b"pan"))
+    CONTEXT_WORDS.iter().any(|word| contains(text, word)) || names_card(text)
+}
+
+/// Returns true if the key, or a word just before `start`, says that the number there is a card.
+fn is_called_card(text: &[u8], key: &[u8], start: usize) -> bool {
+    let label = trailing(&text[..start], LABEL_BYTES, |byte| !byte.is_ascii_digit());
+    // The label begins with a whole word, since the end of `span` is no `pan`.
+    let cut = trailing(&text[..start - label], CONTEXT_BYTES, |byte| byte.is_ascii_alphabetic());
+    names_card(key) || names_card(&text[start - label - cut..start])
+}
+
+/// Returns true if `text` has a word such as `card`, `creditCardNumber` or `PAN`.
+fn names_card(text: &[u8]) -> bool {
+    text.split(|byte| !byte.is_ascii_alphabetic()).any(|word| {
+        word.eq_ignore_ascii_case(b"pan")
+            || (contains(word, "card")
+                && !UNRELATED_WORDS.iter().any(|other| contains(word, other)))
+    })
+}
+
+fn contains(text: &[u8], word: &str) -> bool {
+    text.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }

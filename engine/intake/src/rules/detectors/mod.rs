@@ -2,6 +2,8 @@
 //! nor what surrounds its match.
 
 mod bearer_token;
+mod card_data;
+mod card_networks;
 mod card_number;
 mod decoded;
 mod email;
