@@ -10,7 +10,7 @@ use skein_base::{
 };
 use skein_catalog::{Catalog, segment::VisibleBlock};
 use skein_config::settings::TraceStorageSection;
-use skein_store::{Access, Backend, StoreMetrics};
+use skein_store::{Access, Backend, StorageSettings, StoreMetrics};
 
 /// Returns true if a directory exists. Errors: `Invalid` if it cannot be read, as without permission.
 pub(crate) fn is_directory(path: &Path) -> Result<bool> {
@@ -23,6 +23,43 @@ pub(crate) fn is_directory(path: &Path) -> Result<bool> {
         _ => "",
     };
     Err(Error::invalid(format!("failed to read the directory {}: {error}{advice}", path.display())))
+}
+
+/// Returns the settings of the server with `location`, a directory or the URL of a bucket, as their
+/// store. Errors: `Invalid`, which names the `argument`.
+pub(crate) fn settings_of(
+    argument: &str,
+    location: &str,
+    server: &StorageSettings,
+) -> Result<StorageSettings> {
+    let mut settings = server.clone();
+    let (scheme, place) = location.split_once("://").unwrap_or(("file", location));
+    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    let parts = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
+    settings.backend = match scheme.to_ascii_lowercase().as_str() {
+        "file" if !place.is_empty() => {
+            settings.local.path = place.to_owned();
+            Backend::Local
+        }
+        "s3" if !bucket.is_empty() => {
+            (settings.s3.bucket, settings.s3.prefix) = parts;
+            Backend::S3
+        }
+        "gs" if !bucket.is_empty() => {
+            (settings.gcs.bucket_name, settings.gcs.prefix) = parts;
+            Backend::Gcs
+        }
+        "az" if !bucket.is_empty() => {
+            (settings.azure.container_name, settings.azure.prefix) = parts;
+            Backend::Azure
+        }
+        _ => {
+            return Err(Error::invalid(format!(
+                "{argument} takes a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+            )));
+        }
+    };
+    Ok(settings)
 }
 
 /// Opens the store of a server. Errors: `NotFound` for a missing folder, and those of the store.

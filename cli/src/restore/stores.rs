@@ -13,7 +13,7 @@ use skein_config::{flags, settings::TraceStorageSection};
 use skein_spans::BlockId;
 use skein_store::{Access, Backend, StorageSettings, StoreMetrics};
 
-use crate::storage::{is_directory, open_store};
+use crate::storage::{is_directory, open_store, settings_of};
 
 /// An open backup.
 pub(super) struct Backup {
@@ -36,38 +36,6 @@ pub(super) fn name_of(settings: &StorageSettings) -> String {
     format!("{scheme}://{bucket}/{}", prefix.trim_matches('/')).trim_end_matches('/').to_owned()
 }
 
-/// Returns the settings of the server with the place `from`. Errors: `Invalid`.
-fn settings_of(from: &str, server: &StorageSettings) -> Result<StorageSettings> {
-    let mut settings = server.clone();
-    let (scheme, place) = from.split_once("://").unwrap_or(("file", from));
-    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-    let parts = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
-    settings.backend = match scheme.to_ascii_lowercase().as_str() {
-        "file" if !place.is_empty() => {
-            settings.local.path = place.to_owned();
-            Backend::Local
-        }
-        "s3" if !bucket.is_empty() => {
-            (settings.s3.bucket, settings.s3.prefix) = parts;
-            Backend::S3
-        }
-        "gs" if !bucket.is_empty() => {
-            (settings.gcs.bucket_name, settings.gcs.prefix) = parts;
-            Backend::Gcs
-        }
-        "az" if !bucket.is_empty() => {
-            (settings.azure.container_name, settings.azure.prefix) = parts;
-            Backend::Azure
-        }
-        _ => {
-            return Err(Error::invalid(
-                "--from takes a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
-            ));
-        }
-    };
-    Ok(settings)
-}
-
 async fn open(settings: &StorageSettings) -> Result<Arc<dyn ObjectStore>> {
     skein_store::open(settings, &Access::default(), StoreMetrics::new(&Registry::new())?).await
 }
@@ -80,7 +48,7 @@ pub(super) async fn open_backup(
     server: &TraceStorageSection,
 ) -> Result<Option<Backup>> {
     let settings = match (from, config) {
-        (Some(from), _) => settings_of(from, &server.store)?,
+        (Some(from), _) => settings_of("--from", from, &server.store)?,
         (None, Some(file)) => {
             let own = [format!("-config.file={}", file.display()), "-config.expand-env".to_owned()];
             let flags = flags::parse(&own).map_err(Error::invalid)?;
@@ -174,13 +142,13 @@ mod tests {
     fn a_bucket_has_the_endpoint_of_the_server() {
         let mut server = StorageSettings::default();
         (server.s3.endpoint, server.s3.prefix) = ("minio:9000".into(), "live".into());
-        let backup = settings_of("s3://copy/daily/2026/", &server).unwrap();
+        let backup = settings_of("--from", "s3://copy/daily/2026/", &server).unwrap();
         assert_eq!(backup.store_name(), "s3|minio:9000|copy|daily/2026");
         for name in ["s3://copy", "gs://copy/a", "az://copy/a/b"] {
-            assert_eq!(name_of(&settings_of(name, &server).unwrap()), name);
+            assert_eq!(name_of(&settings_of("--from", name, &server).unwrap()), name);
         }
         for wrong in ["", "s3://", "ftp://copy"] {
-            assert!(settings_of(wrong, &server).is_err(), "{wrong}");
+            assert!(settings_of("--from", wrong, &server).is_err(), "{wrong}");
         }
     }
 }

@@ -31,7 +31,7 @@ use skein_spans::BlockId;
 use skein_store::{Backend, DurableLocal};
 
 use self::report::{Format, Report};
-use super::storage::open_store;
+use super::storage::{is_directory, open_store, settings_of};
 
 /// The number of blocks that are verified concurrently.
 const ITEMS_AT_ONCE: usize = 8;
@@ -41,15 +41,18 @@ const HAS_FINDINGS: u8 = 3;
 /// Arguments of `skein verify`.
 #[derive(Args)]
 #[command(after_help = "\
-Specify a directory, or a bucket with server flags after --:
+Verify a backup:
   skein verify /backup/blocks
+  skein verify s3://traces-backup -- -config.file=skein.yaml
+Verify the store and the WAL of a server:
   skein verify --wal /var/lib/skein/wal -- -config.file=skein.yaml
 
 Exit status: 0 no problem, 3 an object is corrupt, missing or unreadable, 1 the check could not run.")]
 pub struct Arguments {
-    /// The directory of a store or a backup. It has one directory per tenant.
-    #[arg(conflicts_with = "flags")]
-    directory: Option<PathBuf>,
+    /// A store or a backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+    /// az://CONTAINER/PREFIX. A bucket is accessed with the server's endpoint and credentials.
+    /// Default: the server's store.
+    location: Option<String>,
     /// Restrict to this tenant. Can be repeated.
     #[arg(long, value_name = "TENANT")]
     tenant: Vec<String>,
@@ -66,14 +69,14 @@ pub struct Arguments {
 
 /// Verifies all that the arguments name, and prints the report.
 pub async fn run(arguments: Arguments) -> Result<ExitCode> {
-    let Arguments { directory, tenant, wal, format, flags } = arguments;
+    let Arguments { location, tenant, wal, format, flags } = arguments;
     let mut chosen = tenant.iter().map(|it| TenantId::parse(it)).collect::<Result<Vec<_>>>()?;
     chosen.sort();
     chosen.dedup();
     let on_disk = wal.as_deref().map(wal::OnDisk::open).transpose()?;
     let mut report = Report::new(format);
-    if directory.is_some() || !flags.is_empty() || on_disk.is_none() {
-        let (store, directory) = open(directory, &flags).await?;
+    if location.is_some() || !flags.is_empty() || on_disk.is_none() {
+        let (store, directory) = open(location.as_deref(), &flags).await?;
         if !verify_store(&store, &chosen, &mut report).await? {
             return Err(nothing_found(directory.as_deref()));
         }
@@ -87,26 +90,31 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
     Ok(if report.finish()? { ExitCode::SUCCESS } else { ExitCode::from(HAS_FINDINGS) })
 }
 
-/// Opens the store. Also returns its directory, unless it is a bucket.
+/// Opens the store at `location`, or else that of the server. Also returns its directory, unless it is
+/// a bucket.
 async fn open(
-    directory: Option<PathBuf>,
+    location: Option<&str>,
     flags: &[String],
 ) -> Result<(Arc<dyn ObjectStore>, Option<PathBuf>)> {
-    if let Some(directory) = directory {
+    let loaded = skein_config::load(&flags::parse(flags).map_err(Error::invalid)?)?;
+    let mut trace = loaded.settings.storage.trace;
+    if let Some(location) = location {
+        trace.store = settings_of("skein verify", location, &trace.store)?;
+    }
+    let is_local = trace.store.backend == Backend::Local;
+    let directory = PathBuf::from(&trace.store.local.path);
+    if is_local && location.is_some() {
         // Opening a store would create its directory.
-        if !crate::storage::is_directory(&directory)? {
+        if !is_directory(&directory)? {
             return Err(Error::not_found(format!(
-                "{} is not a directory. Specify a bucket or a configuration file after --, as in -- -config.file=skein.yaml",
+                "{} is not a directory. Specify a bucket as s3://BUCKET/PREFIX, and a configuration file after --, as in -- -config.file=skein.yaml",
                 directory.display()
             )));
         }
         return Ok((Arc::new(DurableLocal::open(&directory)?), Some(directory)));
     }
-    let loaded = skein_config::load(&flags::parse(flags).map_err(Error::invalid)?)?;
-    let trace = &loaded.settings.storage.trace;
-    let is_local = trace.store.backend == Backend::Local;
-    let store = open_store(trace, &prometheus::Registry::new()).await?;
-    Ok((store, is_local.then(|| PathBuf::from(&trace.store.local.path))))
+    let store = open_store(&trace, &prometheus::Registry::new()).await?;
+    Ok((store, is_local.then_some(directory)))
 }
 
 /// Verifies the `chosen` tenants, or all. Returns false if the store has no object of Skein or Tempo.

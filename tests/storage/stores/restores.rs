@@ -1,4 +1,4 @@
-//! `skein restore` into a bucket that is slow, fails, or copies asynchronously.
+//! `skein restore` into a bucket that is slow, fails, or copies asynchronously, and `skein verify` on a bucket.
 
 use std::{
     fs,
@@ -55,6 +55,29 @@ fn restore(backup: &Server, bucket: &Bucket) -> Result<(), String> {
 
 fn spans_in(bucket: &Bucket) -> usize {
     count(Server::start(on_bucket(bucket, json!({}))).client(), "shop")
+}
+
+#[test]
+fn verify_checks_the_bucket_of_a_url_instead_of_the_store_of_the_server() {
+    let bucket = start_bucket(Rules::default());
+    restore(&backup_with(1), &bucket).unwrap();
+    let empty_store = json!({ "storage": { "trace": { "s3": { "prefix": "live" } } } });
+    let storage = on_bucket(&bucket, empty_store)["storage"].take();
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, json!({ "storage": storage }).to_string()).unwrap();
+    let config = format!("-config.file={}", file.path().display());
+    let url = format!("s3://{}", bucket.s3()["bucket"].as_str().unwrap());
+
+    let of_server = cli::run(&["verify", "--", &config]);
+    assert!(stderr(&of_server).contains("nothing was verified"), "{of_server:?}");
+    let intact = cli::run(&["verify", &url, "--", &config]);
+    assert_eq!(intact.status.code(), Some(0), "{intact:?}");
+
+    let data = bucket.objects().into_iter().find(|it| it.ends_with("/data.parquet")).unwrap();
+    bucket.set_object(&data, None);
+    let incomplete = cli::run(&["verify", &url, "--", &config]);
+    assert_eq!(incomplete.status.code(), Some(3), "{incomplete:?}");
+    assert!(stdout(&incomplete).contains(&data), "{incomplete:?}");
 }
 
 #[test]
