@@ -259,7 +259,10 @@ impl Api {
                     "multi-tenancy is enabled: specify a tenant with --tenant or SKEIN_TENANT"
                         .to_owned()
                 }
-                ErrorKind::Denied if self.access.authorization.is_none() => {
+                // A key does not help against a 403, such as that of a server without keys.
+                ErrorKind::Denied
+                    if status.as_u16() == 401 && self.access.authorization.is_none() =>
+                {
                     let why = if text.is_empty() { status.to_string() } else { text.to_owned() };
                     format!("{why}; set SKEIN_KEY to your API key")
                 }

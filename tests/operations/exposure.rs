@@ -68,6 +68,7 @@ fn no_request_erases_data_by_default() {
     let command = run(&["delete", "{ }", "--yes", "--url", &url]);
     assert!(!command.status.success(), "{command:?}");
     assert!(stderr(&command).contains("allow_deletions_without_key"), "{command:?}");
+    assert!(!stderr(&command).contains("SKEIN_KEY"), "{command:?}");
 
     // `PATHS` has every route, or another test fails.
     for (_, example, _) in PATHS.iter().filter(|(path, ..)| !path.ends_with("shutdown")) {

@@ -83,6 +83,7 @@ impl Scope {
 #[derive(Debug)]
 pub struct Grant {
     name: String,
+    is_token: bool,
     scope: Scope,
     permissions: Vec<Permission>,
     limit: Option<RequestLimit>,
@@ -92,7 +93,12 @@ pub struct Grant {
 impl Grant {
     /// Makes a grant. `name` is shown in logs.
     pub fn new(name: String, scope: Scope, permissions: Vec<Permission>) -> Self {
-        Self { name, scope, permissions, limit: None, admitted: None }
+        Self { name, is_token: false, scope, permissions, limit: None, admitted: None }
+    }
+
+    /// Marks the grant as that of a token. Its name is then the token's subject.
+    pub(super) fn of_token(self) -> Self {
+        Self { is_token: true, ..self }
     }
 
     /// Counts the admitted requests in `counter`.
@@ -117,6 +123,12 @@ impl Grant {
     /// Returns the name in logs.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the words for the key or the token in messages.
+    pub(super) fn description(&self) -> String {
+        let kind = if self.is_token { "token of" } else { "key" };
+        format!("the {kind} '{}'", self.name)
     }
 
     /// Returns the tenants for which the permissions count.

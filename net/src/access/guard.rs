@@ -93,8 +93,8 @@ impl Pass for KeyPass {
             // have them, so choose a code upon which clients try again.
             Ok(_) => {
                 let message = format!(
-                    "the key '{}' has lost a permission or access to a tenant: retry the request",
-                    key.name()
+                    "{} has lost a permission or access to a tenant: retry the request",
+                    key.description()
                 );
                 (Code::Unavailable, Refusal::of(key, "right", message))
             }
@@ -173,7 +173,7 @@ fn is_for(key: &Grant, tenant: &TenantId) -> std::result::Result<(), Refusal> {
     if key.scope().contains(tenant) {
         return Ok(());
     }
-    let message = format!("the key '{}' has no access to tenant '{tenant}'", key.name());
+    let message = format!("{} has no access to tenant '{tenant}'", key.description());
     Err(Refusal::of(key, "tenant", message))
 }
 
@@ -181,7 +181,7 @@ fn has(key: &Grant, permission: Permission) -> std::result::Result<(), Refusal> 
     if key.has(permission) {
         return Ok(());
     }
-    let message = format!("the key '{}' lacks the permission '{}'", key.name(), permission.name());
+    let message = format!("{} lacks the permission '{}'", key.description(), permission.name());
     Err(Refusal::of(key, "right", message))
 }
 
@@ -244,16 +244,16 @@ impl Access {
         let is_for_all = *key.scope() == Scope::All || !self.multitenancy_enabled;
         if matches!(need, Need::Process(_) | Need::Operate) && !is_for_all {
             let message = format!(
-                "this endpoint requires access to all tenants, which the key '{}' does not have",
-                key.name()
+                "this endpoint requires access to all tenants, which {} does not have",
+                key.description()
             );
             return Err(Refusal::of(&key, "tenant", message));
         }
         key.admit(self.clock.elapsed(), || self.processes.get().map_or(1, |count| count()))
             .map_err(|rate| {
                 let message = format!(
-                    "too many requests with the key '{}': the limit for this process is {} per second",
-                    key.name(),
+                    "too many requests with {}: the limit for this process is {} per second",
+                    key.description(),
                     (rate * 1000.0).round() / 1000.0
                 );
                 let error = Error::exhausted(message);

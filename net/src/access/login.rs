@@ -203,7 +203,7 @@ impl Visit {
                     return Ok((token, page));
                 }
                 Ok(grant) => {
-                    reason = format!("the token of '{}' grants no permissions", grant.name())
+                    reason = format!("{} grants no permissions", grant.description());
                 }
                 Err(refused) => reason = refused.to_string(),
             }

@@ -178,6 +178,9 @@ async fn tokens_have_the_permissions_of_their_claims() {
     {
         assert_eq!(server.status(path, &token, tenant).await, expected, "{path} {tenant}");
     }
+    let bearer = format!("Authorization: Bearer {token}");
+    let (_, answer) = server.get("/read", &[bearer.as_str(), "X-Scope-OrgID: a"]).await;
+    assert!(answer.contains("the token of 'ann' has no access to tenant 'a'"), "{answer}");
     let (status, answer) = server.get("/read", &["Authorization: Bearer a.b.c"]).await;
     assert_eq!((status, answer.contains("the token is not valid")), (401, true), "{answer}");
 }

@@ -149,6 +149,11 @@ impl Tokens {
         Ok(count)
     }
 
+    /// Returns true once the provider's keys have been read.
+    pub fn has_keys(&self) -> bool {
+        !self.keys.read().is_empty()
+    }
+
     /// Waits until the keys should be read again: for `period`, or until a token is signed with an
     /// unknown key.
     pub async fn wait(&self, period: Duration) {
@@ -221,11 +226,23 @@ impl TokenSettings {
         }
     }
 
+    /// Returns what the claims allow. Errors: `Denied` if they name no tenant.
     fn grant(&self, claims: &Map<String, Value>) -> Result<Grant> {
         let name = claims.get("sub").and_then(Value::as_str).unwrap_or("token").to_owned();
         let tenants = texts(claims, &self.tenants_claim);
         // A claim with groups also has names such as "Domain Users", which no tenant can have.
-        let scope = Scope::parse(tenants.into_iter().filter(|name| TenantId::parse(name).is_ok()))?;
+        let valid = tenants.iter().copied().filter(|name| TenantId::parse(name).is_ok());
+        let scope = Scope::parse(valid)?;
+        if scope == Scope::Some(Vec::new()) {
+            let claim = &self.tenants_claim;
+            let cause = match tenants.first() {
+                Some(first) => format!("has only invalid tenant names, such as '{first}'"),
+                None => "is missing or empty".to_owned(),
+            };
+            return Err(denied(&format!(
+                "of '{name}' names no tenant: the claim '{claim}' {cause}"
+            )));
+        }
         let named = texts(claims, &self.rights_claim);
         let is_named = |permission: &Permission| {
             let is_it = |name: &&str| {
@@ -233,7 +250,8 @@ impl TokenSettings {
             };
             named.iter().any(is_it)
         };
-        Ok(Grant::new(name, scope, Permission::ALL.into_iter().filter(is_named).collect()))
+        let permissions = Permission::ALL.into_iter().filter(is_named).collect();
+        Ok(Grant::new(name, scope, permissions).of_token())
     }
 }
 
@@ -434,6 +452,12 @@ pub(super) mod tests {
         check(&with("exp", json!("never")), "the token has a non-numeric time claim");
         check(&with("aud", json!([])), "the token has the wrong audience");
         check(&with("iss", Value::Null), "the token has the wrong issuer");
+        for nothing in [json!([]), Value::Null] {
+            check(
+                &with("tenants", nothing),
+                "the token of 'ann' names no tenant: the claim 'tenants' is missing or empty",
+            );
+        }
         let mut endless = claims(60);
         endless.as_object_mut().unwrap().remove("exp");
         check(&provider.sign(&endless), "the token has no claim 'exp'");

@@ -350,10 +350,15 @@ async fn refresh(tokens: &Tokens, url: &SecretUrl, complaint: &mut Option<String
         Err(error) => {
             let error = error.to_string();
             if complaint.as_ref() != Some(&error) {
+                let effect = if tokens.has_keys() {
+                    "the previous keys remain valid"
+                } else {
+                    "no token is accepted until a fetch succeeds"
+                };
                 tracing::warn!(
                     %url,
                     error,
-                    "failed to fetch the identity provider's signing keys; the previous keys remain valid"
+                    "failed to fetch the identity provider's signing keys; {effect}"
                 );
             }
             *complaint = Some(error);

@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Keys, OWN, clients, start, url};
-use crate::support::{harness::wait, sha256};
+use crate::support::{
+    harness::{PATIENCE, until, wait},
+    sha256,
+};
 
 /// An identity provider on this machine.
 struct Provider {
@@ -47,6 +50,8 @@ impl Provider {
                     let (last, answer) = &mut *forms.lock().unwrap();
                     *last = String::from_utf8(form).unwrap();
                     answer.to_string()
+                } else if head.first().is_some_and(|line| line.starts_with("GET /no-keys")) {
+                    json!({ "keys": [] }).to_string()
                 } else {
                     let (key, id) = &*served.lock().unwrap();
                     let x = BASE64_URL_SAFE_NO_PAD.encode(key.der_bytes());
@@ -167,15 +172,31 @@ fn people_log_in_at_the_identity_provider() {
     let log = server.log();
     assert!(log.contains("the identity provider rejected the login: access_denied"), "{log}");
     assert!(!log.contains("s&cret") && !log.contains(&token), "the log has a secret");
+
+    // Keycloak names a group by its path, which cannot be a tenant.
+    provider.posted.lock().unwrap().1 = json!({ "id_token": provider.token(&["/shop"]) });
+    assert_eq!(open(&back, &begun).0, 401);
+    let cause = "the claim 'tenants' has only invalid tenant names, such as '/shop'";
+    until("the cause in the log", PATIENCE, || server.log().contains(cause));
+}
+
+#[test]
+fn the_log_says_that_no_token_is_accepted_without_signing_keys() {
+    let provider = Provider::start();
+    let tokens = json!({
+        "jwks_url": format!("http://{}/no-keys", provider.address),
+        "issuer": "https://login.example",
+    });
+    let keys = Keys { folder: TempDir::new().unwrap(), keys: BTreeMap::new() };
+    let server = start(&keys.file(), json!({ "access": { "key_file": null, "tokens": tokens } }));
+    until("the warning", PATIENCE, || server.log().contains("no token is accepted"));
+    assert!(!server.log().contains("the previous keys"));
 }
 
 #[cfg(feature = "system")]
 mod system {
     use super::*;
-    use crate::{
-        operations::access::{FOREIGN, get},
-        support::harness::{PATIENCE, until},
-    };
+    use crate::operations::access::{FOREIGN, get};
 
     #[test]
     fn tokens_of_an_identity_provider_are_accepted() {
