@@ -27,6 +27,7 @@ EXEMPT = {
     "start/sending.md#From an application without an SDK": "needs PyPI and the reader's application",
     "guides/authentication.md#Rotate a key": "runs in tests/system/deploy/runbook.rs",
     "guides/backup.md": "runs in tests/system/deploy/runbook.rs",
+    "guides/delete-traces.md#6. Confirm the deletion": "needs the hour until the state is erased",
     "guides/flight.md#Live tail": "never ends",
     "guides/llm-costs.md#Instrument the agent": "needs PyPI and a model",
     "guides/migrate-kubernetes.md": "tests/system/deploy/kubernetes.rs follows its steps",
