@@ -172,9 +172,9 @@ impl BlockMerger {
     }
 }
 
-/// Encodes the spans of `builder` and writes them as a block, without its meta. `span_bytes` is
-/// their size as they were received, if it is known. The builder knows only their size as
-/// columns, in which repeated texts count once.
+/// Encodes the spans of `builder` and writes them as a block, each once, without its meta.
+/// `span_bytes` is their size as they were received, if it is known. The builder knows only
+/// their size as columns, in which repeated texts count once.
 pub(super) async fn write_spans(
     store: &dyn ObjectStore,
     tenant: &TenantId,
@@ -187,7 +187,10 @@ pub(super) async fn write_spans(
         drop(builder);
         let shared = unpacked_table_bytes(&set.resources) + unpacked_table_bytes(&set.scopes);
         let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
-        Ok((write_block(&OrderedSpans::of(set, ColumnPolicy::BLOCK))?, unpacked))
+        // Repeated spans are dropped here: sorting puts copies side by side, and the order keeps only
+        // one of them. See `settle_twins` in `engine/spans/src/tree.rs`.
+        let ordered = OrderedSpans::of(set, ColumnPolicy::BLOCK);
+        Ok((write_block(&ordered)?, unpacked))
     })
     .await?;
     let written = put_block(store, tenant, id, objects).await;

@@ -283,7 +283,7 @@ impl Planner<'_> {
         };
         waiting.iter().any(is_pressing)
             || settings.max_bytes > 0 && exceed_max_bytes()
-            || plan::is_indexing_due(waiting, now, settings)
+            || plan::meets_indexing_threshold(waiting, now, settings)
             || manifest.is_some_and(|manifest| has_work_without_blocks(manifest, now))
     }
 

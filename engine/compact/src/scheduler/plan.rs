@@ -1,4 +1,5 @@
-//! Decides which indexing jobs and merges are due, and which indexed blocks expire. All functions are pure.
+//! The thresholds and inputs of indexing jobs and merges, and the expiry of indexed blocks. All functions are
+//! pure. `offer` decides with them which jobs are due.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -49,7 +50,7 @@ pub(super) fn window_for(kept: Duration) -> u64 {
 }
 
 /// Returns true if the `waiting` blocks are many, small or old enough for an indexing job.
-pub(super) fn is_indexing_due(
+pub(super) fn meets_indexing_threshold(
     waiting: &[Arc<BlockMeta>],
     now_unix_nano: u64,
     settings: &CompactionSettings,
@@ -469,7 +470,7 @@ mod tests {
         let settings = CompactionSettings::default();
         let is_due = |count: u128, total_spans: u64, age: u64| {
             let made = |number| Arc::new(BlockMeta { total_spans, ..block(number, 0, 0) });
-            is_indexing_due(&(0..count).map(made).collect::<Vec<_>>(), age, &settings)
+            meets_indexing_threshold(&(0..count).map(made).collect::<Vec<_>>(), age, &settings)
         };
         assert!(!is_due(0, 0, DAY));
         assert!(!is_due(1, 10, HOUR - 1) && is_due(1, 10, HOUR));

@@ -18,8 +18,8 @@ use skein_spans::{BlockId, sample_rate::SampleRate};
 
 use super::{
     IndexJob, Plan,
+    budget::Budget,
     inputs::{InputBlocks, Piece},
-    intake::Budget,
     purge,
 };
 use crate::{
@@ -148,7 +148,7 @@ impl Downsampling {
         Ok(plan)
     }
 
-    /// Appends the tables of the visible rows of `plan` that are not `taken` to a patch or by a deletion.
+    /// Appends the tables of the visible rows of `plan`, except those `newly_hidden` by a patch or a deletion.
     /// There are none after the last rule has ended. Inputs whose counts are already estimates are left out:
     /// their retained traces keep their weights.
     /// Errors: those of the store, `Data`.
@@ -157,7 +157,7 @@ impl Downsampling {
         indexing: &IndexJob<'_>,
         inputs: &InputBlocks,
         plan: &Plan,
-        taken: &BTreeMap<usize, Ranges>,
+        newly_hidden: &BTreeMap<usize, Ranges>,
         tables: &mut Tables,
         out: &mut SegmentWriter,
     ) -> Result<()> {
@@ -173,7 +173,7 @@ impl Downsampling {
         for at in counted {
             let input = &inputs[at];
             let all: Ranges = std::iter::once(0..input.meta.total_spans).collect();
-            let others = input.hidden.with(taken.get(&at).unwrap_or(&Ranges::default()));
+            let others = input.hidden.with(newly_hidden.get(&at).unwrap_or(&Ranges::default()));
             rows.push((input.meta.clone(), all.without(&others)));
         }
         let serials = Ranges::of(plan.inputs.iter().filter_map(|&at| inputs[at].serial));

@@ -3,7 +3,7 @@
 //!
 //! | step | module | job |
 //! |---|---|---|
-//! | 1 | `intake` | reads and opens as many new blocks as fit the memory |
+//! | 1 | `budget` | reads and opens as many new blocks as fit the memory |
 //! | 2 | `split` | finds the traces that lie in several blocks, from indexes alone |
 //! | | `logged` | adds the traces for which log records wait |
 //! | 3 | `purge`, `downsampling` | choose the blocks that are replaced, and their traces that stay |
@@ -15,13 +15,14 @@
 //! | | `copying` | lowers the sample rates of copied rows, and masks them |
 //! | | `entries` | collects and sorts postings |
 //!
+//! `run` does step 1, and `IndexJob::attempt` the others.
 //! If a step finds a corrupt block, the indexing job deletes its patches and begins again without it.
 
+mod budget;
 mod copying;
 mod downsampling;
 mod entries;
 mod inputs;
-mod intake;
 mod large;
 mod logged;
 mod patches;
@@ -149,7 +150,8 @@ pub(super) async fn run(
         }
         _ => {}
     }
-    let mut new = intake::take(&indexing, offered).await?;
+    // Step 1: open the new blocks.
+    let mut new = budget::open_new_blocks(&indexing, offered).await?;
     let mut indexed_before = Vec::new();
     let attempts_max = inputs_max.saturating_add(FURTHER_ATTEMPTS_MAX);
     for _ in 0..attempts_max {
@@ -198,6 +200,7 @@ impl IndexJob<'_> {
         Some(segment.id)
     }
 
+    /// Runs steps 2 to 6 on the `new` blocks, and prepares the report.
     async fn attempt(
         &self,
         new: &[Arc<BlockMeta>],
@@ -205,79 +208,93 @@ impl IndexJob<'_> {
         patches: &mut Patches,
     ) -> Result<Ending> {
         let mut inputs = InputBlocks::of_new(new);
-        let mut found = Found { listed: self.manifest.split.clone(), ..Found::default() };
+        let mut split_traces = Found { listed: self.manifest.split.clone(), ..Found::default() };
         let mut logged = Logged::default();
+
+        // Steps 2 and 3: choose the traces that must be copied. Only this part depends on the kind of
+        // job. Downsampling and purging have no new blocks, so they skip step 2.
         let mut plan = if let Some(downsampling) = &self.downsampling {
             downsampling.plan(self, &mut inputs, inputs_max).await?
         } else if let Work::Purge { segment, .. } = self.job.work {
             purge::plan_indexed(self, &mut inputs, segment, inputs_max).await?
         } else {
-            found = match split::find(self, &mut inputs).await? {
+            // Step 2: find the split traces, and those for which log records wait.
+            split_traces = match split::find(self, &mut inputs).await? {
                 Search::Found(found) => found,
                 Search::IndexedBefore(ids) => return Ok(Ending::IndexedBefore(ids)),
             };
-            logged = Box::pin(logged::find(self, &mut inputs, &mut found)).await?;
+            logged = Box::pin(logged::find(self, &mut inputs, &mut split_traces)).await?;
             self.runner.release_after(spans_of(new)).await;
-            found.traces.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
-            purge::plan_new(self, &mut inputs, &hidden_by(found.traces.iter().flatten())).await?
+            split_traces.traces.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
+            // Step 3: replace the new blocks that an open deletion changes.
+            purge::plan_new(self, &mut inputs, &hidden_by(split_traces.traces.iter().flatten()))
+                .await?
         };
-        found.listed.retain(|trace| !self.deletions.deletes(trace.id));
-        let mut vacating = found.vacating();
-        let mut moved = std::mem::take(&mut found.traces);
-        let split_rows = hidden_by(moved.iter().flatten());
+        split_traces.listed.retain(|trace| !self.deletions.deletes(trace.id));
+        let mut vacated_by_input = split_traces.vacating();
+        let mut traces_to_copy = std::mem::take(&mut split_traces.traces);
+
+        // Step 4: choose the small blocks that are merged.
+        let split_rows = hidden_by(traces_to_copy.iter().flatten());
         let merged = small::choose(self, &mut inputs, &plan, &split_rows).await?;
         // Two segments that have not been compared yet may share a trace. If its part moves out of
         // one of them, only the new segment can still find the other part.
         let is_uncompared = self.manifest.segments.iter().any(|segment| segment.compared_from > 0);
-        let mut leaving = merged.inputs.union(&plan.inputs).chain(&logged.inputs);
-        if is_uncompared && leaving.any(|&at| inputs[at].serial.is_some()) {
-            found.compared_from = self.manifest.next_serial;
+        let mut rewritten_inputs = merged.inputs.union(&plan.inputs).chain(&logged.inputs);
+        if is_uncompared && rewritten_inputs.any(|&at| inputs[at].serial.is_some()) {
+            split_traces.compared_from = self.manifest.next_serial;
         }
-        moved.extend(plan.pieces.drain(..).chain(merged.pieces).map(|piece| vec![piece]));
-        let taken = hidden_by(moved.iter().flatten());
-        for at in taken.keys().chain(&merged.inputs).copied().collect::<BTreeSet<_>>() {
+
+        // Step 5: copy the traces of steps 2 to 4 to patches. Deleted traces become hidden like the
+        // others, but are not copied.
+        traces_to_copy.extend(plan.pieces.drain(..).chain(merged.pieces).map(|piece| vec![piece]));
+        let newly_hidden = hidden_by(traces_to_copy.iter().flatten());
+        for at in newly_hidden.keys().chain(&merged.inputs).copied().collect::<BTreeSet<_>>() {
             purge::examine(self, &mut inputs, at).await?;
         }
-        moved.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
-        let sorted = patches::sort(self, &inputs, moved);
-        let mut written = patches.write(self, &inputs, &plan, &logged, sorted).await?;
+        traces_to_copy.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
+        let sorted_traces = patches::sort(self, &inputs, traces_to_copy);
+        let mut patch_blocks = patches.write(self, &inputs, &plan, &logged, sorted_traces).await?;
 
+        // The last patch replaces the inputs that have no visible rows left.
         // Only a patch can take over the `wal` of a block, even of one without spans.
         let is_emptied = |at: usize| {
-            let is_touched = taken.contains_key(&at) || merged.inputs.contains(&at);
-            let is_hidden = is_touched && inputs[at].visible_spans(taken.get(&at)) == 0;
-            !written.is_empty() && (is_hidden || plan.inputs.contains(&at))
+            let is_touched = newly_hidden.contains_key(&at) || merged.inputs.contains(&at);
+            let is_hidden = is_touched && inputs[at].visible_spans(newly_hidden.get(&at)) == 0;
+            !patch_blocks.is_empty() && (is_hidden || plan.inputs.contains(&at))
         };
         let (emptied, staying): (Vec<usize>, Vec<usize>) =
             (0..inputs.len()).partition(|&at| is_emptied(at));
-        if let Some((last, _)) = written.last_mut() {
+        if let Some((last, _)) = patch_blocks.last_mut() {
             let metas = || emptied.iter().map(|&at| &inputs[at].meta);
             last.replaces = metas().map(|meta| meta.id).collect();
             last.wal = WalRange::merge(metas().flat_map(|meta| meta.wal.clone()).collect());
         }
-        let met = purge::met(self, &inputs, &taken, &emptied);
+        let deletion_changes = purge::met(self, &inputs, &newly_hidden, &emptied);
 
+        // Step 6: write the segment. Its members are the new blocks that stay, and the patches. It
+        // also gets the deletion vectors of the older blocks that have lost rows.
         let mut members = Vec::new();
         let mut hidden_rows = DeletionVectors::default();
         for at in staying.into_iter().filter(|&at| inputs[at].serial.is_none()) {
             let serial = self.manifest.next_serial + members.len() as u64;
             let meta = inputs[at].meta.clone();
-            let hidden = taken.get(&at).cloned();
+            let hidden = newly_hidden.get(&at).cloned();
             hidden_rows.0.extend(hidden.clone().map(|rows| (serial, rows)));
-            for position in vacating.remove(&at).unwrap_or_default() {
-                let serials = &mut found.vacated[position].1;
+            for position in vacated_by_input.remove(&at).unwrap_or_default() {
+                let serials = &mut split_traces.vacated[position].1;
                 *serials = serials.with(&Ranges::of([serial]));
             }
             let origin = if meta.downsampled.is_some() { Origin::Unknown } else { Origin::Itself };
             let hidden = hidden.unwrap_or_default();
             members.push(SurveyedBlock { serial, meta, hidden, is_patch: false, origin });
         }
-        for (meta, origin) in written {
+        for (meta, origin) in patch_blocks {
             let (serial, meta) = (self.manifest.next_serial + members.len() as u64, Arc::new(meta));
             let hidden = Ranges::default();
             members.push(SurveyedBlock { serial, meta, hidden, is_patch: true, origin });
         }
-        for (&at, rows) in &taken {
+        for (&at, rows) in &newly_hidden {
             // A block that is downsampled now is dropped as a whole.
             if let Some(serial) = inputs[at].serial.filter(|_| !inputs[at].is_downsampled_now) {
                 hidden_rows.0.insert(serial, rows.clone());
@@ -293,17 +310,24 @@ impl IndexJob<'_> {
             let (mut sections, blocks);
             (sections, blocks, out) = surveyed.write(self, &members, out).await?;
             if let (Some(downsampling), Some(tables)) = (&self.downsampling, &mut sections.tables) {
-                Box::pin(
-                    downsampling.count_discarded(self, &inputs, &plan, &taken, tables, &mut out),
-                )
+                Box::pin(downsampling.count_discarded(
+                    self,
+                    &inputs,
+                    &plan,
+                    &newly_hidden,
+                    tables,
+                    &mut out,
+                ))
                 .await?;
             }
             let sections = IndexSegment {
-                compared_from: found.compared_from,
-                ..self.with_inputs(sections, &inputs, &plan, &met)
+                compared_from: split_traces.compared_from,
+                ..self.with_inputs(sections, &inputs, &plan, &deletion_changes)
             };
             segment = Some(self.describe(sections, &blocks, &hidden_rows, &mut out)?);
         }
+
+        // The report, from which the scheduler computes the next manifest.
         let of_patch =
             |member: &SurveyedBlock| member.is_patch.then_some((member.serial, member.meta.id));
         let of_emptied = |&at: &usize| (inputs[at].serial, inputs[at].meta.clone());
@@ -313,14 +337,14 @@ impl IndexJob<'_> {
             blocks: new.iter().map(|meta| meta.id).collect(),
             patches: members.iter().filter_map(of_patch).collect(),
             emptied: emptied.iter().map(of_emptied).collect(),
-            split: found.listed,
-            vacated: self.manifest.vacated_with(found.vacated),
-            examined: found.examined,
+            split: split_traces.listed,
+            vacated: self.manifest.vacated_with(split_traces.vacated),
+            examined: split_traces.examined,
             unreadable: Vec::new(),
             inputs: Ranges::of(plan.inputs.iter().filter_map(|&at| inputs[at].serial)),
             downsampled: plan.downsampled,
             deletions: self.deletions.ids(),
-            met,
+            met: deletion_changes,
             purged_segments: plan.purged_segments,
             purged_serials: plan.purged_serials,
             log_records: logged.objects,

@@ -11,8 +11,8 @@ use skein_spans::BlockId;
 
 use super::{
     IndexJob, Plan,
+    budget::Budget,
     inputs::{InputBlocks, Piece},
-    intake::Budget,
 };
 use crate::jobs::{deletions::Finding, outcome::Met};
 

@@ -40,6 +40,7 @@ impl Deciding<'_> {
         let Confirmed { mut pieces, doubtful } = confirmed;
         let split = pieces.values().filter(|own| own.len() > 1).flatten();
         let arrival = self.inputs.patch_arrival(split.map(|it| &self.inputs[it.input]));
+        // First the traces that are listed already, so that they keep their places in the list.
         for trace in &self.indexing.manifest.split {
             let (own, doubt) =
                 (pieces.remove(&trace.id).unwrap_or_default(), doubtful.get(&trace_hash(trace.id)));
@@ -60,6 +61,7 @@ impl Deciding<'_> {
                 found.traces.push(own);
             }
         }
+        // Then the newly split traces. They are patched, unless there is a reason to list them.
         let mut left_apart = 0;
         for (id, own) in pieces {
             let doubt = doubtful.get(&trace_hash(id));
@@ -75,8 +77,9 @@ impl Deciding<'_> {
                 is_deduplicated: false,
             };
             let must_list = doubt.is_some() || self.is_oversized(&own);
-            if must_list && found.listed.len() < LISTED_MAX
-                || found.listed.len() < LISTED_MAX / 2 && self.is_growing(&own)
+            // Listing a growing trace only saves copies, so such traces get at most half of the list.
+            if (must_list && found.listed.len() < LISTED_MAX)
+                || (found.listed.len() < LISTED_MAX / 2 && self.is_growing(&own))
             {
                 self.list(trace, own, doubt, found).await?;
                 continue;
@@ -89,6 +92,8 @@ impl Deciding<'_> {
                 found.listed.push(self.extended(trace, &own, None));
                 continue;
             }
+            // The ordinary late span ends here: all pieces of its trace go to one patch. So does a
+            // trace for which the list has no room, if it fits.
             let can_patch = own.len() > 1 && self.fits(&own);
             left_apart += usize::from(doubt.is_some() || !can_patch);
             if can_patch {

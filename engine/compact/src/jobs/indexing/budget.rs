@@ -58,7 +58,7 @@ impl Budget {
 
 /// Returns the blocks that the indexing job takes. They are open, and have one stage. A block without a meta is skipped, and a
 /// corrupt one is recorded. Errors: those of the store.
-pub(super) async fn take(
+pub(super) async fn open_new_blocks(
     indexing: &IndexJob<'_>,
     blocks: &[BlockId],
 ) -> Result<Vec<Arc<BlockMeta>>> {
@@ -69,7 +69,7 @@ pub(super) async fn take(
         reading.push(meta.map(move |meta| (id, meta)).boxed());
     }
     let mut metas = stream::iter(reading).buffered(METAS_AT_ONCE);
-    let mut taken: Vec<Arc<BlockMeta>> = Vec::new();
+    let mut chosen: Vec<Arc<BlockMeta>> = Vec::new();
     let mut budget = Budget::new(indexing, TRACE_BYTES);
     while let Some((id, meta)) = metas.next().await {
         let meta = match meta {
@@ -83,18 +83,18 @@ pub(super) async fn take(
             }
             Err(error) => return Err(error),
         };
-        if taken.first().is_some_and(|first| first.stage_nanos() != meta.stage_nanos()) {
+        if chosen.first().is_some_and(|first| first.stage_nanos() != meta.stage_nanos()) {
             continue;
         }
         if !budget.has_room_for(&meta) {
             break;
         }
         budget.take(&meta);
-        taken.push(Arc::new(meta));
+        chosen.push(Arc::new(meta));
     }
     drop(metas);
     let mut opening = Vec::new();
-    for meta in &taken {
+    for meta in &chosen {
         let id = meta.id;
         opening
             .push(indexing.reads.clone().open_input(meta.clone()).map(move |it| (id, it)).boxed());
@@ -105,8 +105,8 @@ pub(super) async fn take(
             source?;
         }
     }
-    taken.retain(|meta| !indexing.reads.is_corrupt(meta.id));
-    Ok(taken)
+    chosen.retain(|meta| !indexing.reads.is_corrupt(meta.id));
+    Ok(chosen)
 }
 
 /// Estimates the memory that the entries of `values` take per span, from the tenant's segments.
