@@ -1560,7 +1560,7 @@ components:
         until: { type: [string, "null"], format: date-time }
     DeletionRequest:
       type: object
-      description: Needs `query` or `trace_ids`. A mask also needs `attributes` or `pattern`.
+      description: Needs `query` or `trace_ids`. A mask also needs `attributes`, `pattern` or `detectors`.
       required: [action]
       additionalProperties: false
       properties:
@@ -1571,6 +1571,7 @@ components:
         end: { $ref: "#/components/schemas/Time" }
         attributes: { type: array, items: { type: string } }
         pattern: { type: string }
+        detectors: { type: array, items: { type: string, enum: [card_number, email, bearer_token] } }
         dry_run: { type: boolean, default: true }
         max_traces: { type: integer, minimum: 0 }
         allow_partial: { type: boolean }
@@ -1597,6 +1598,7 @@ components:
         query: { type: [string, "null"] }
         attributes: { type: [array, "null"], items: { type: string } }
         pattern: { type: [string, "null"] }
+        detectors: { type: array, items: { type: string } }
         key_name: { type: [string, "null"] }
         requested: { type: [string, "null"], format: date-time }
         rewritten: { type: [string, "null"], format: date-time }

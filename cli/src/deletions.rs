@@ -6,19 +6,21 @@ mod report;
 
 use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, time::Duration};
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use skein_base::{
     clock::parse_rfc3339,
     error::{Error, ErrorKind, Result},
 };
+use skein_catalog::redaction::detectors::Detector;
 
 use self::report::Report;
 use super::{
     http::Api,
+    intake::detected_traces,
     output::{self, DataWriter, Output},
-    server::{ServerArguments, WindowArguments},
+    server::{Seconds, ServerArguments, WindowArguments},
     shell,
     table::{self, Align},
 };
@@ -34,11 +36,18 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// `--wait` outlasts a restart of the server: it gives up after this many failures in a row.
 const FAILURES_MAX: u32 = 30;
 
-/// Arguments of `skein delete`. `skein mask` has them too.
+/// Arguments of `skein delete`.
 #[derive(Args)]
+#[command(group(ArgGroup::new("traces").args(["query", "ids", "id_files"]).required(true).multiple(true)))]
 pub struct DeleteArguments {
+    #[command(flatten)]
+    request: RequestArguments,
+}
+
+/// The arguments that `skein delete` and `skein mask` share.
+#[derive(Args)]
+struct RequestArguments {
     /// A TraceQL search, such as '{ span.user.id = "4711" }'. One match selects the whole trace.
-    #[arg(required_unless_present_any = ["ids", "id_files"])]
     query: Option<String>,
     /// Select traces by id instead of by query. Can be repeated or comma-separated.
     #[arg(long = "id", value_name = "ID", value_delimiter = ',', conflicts_with_all = ["query", "start", "end"])]
@@ -70,16 +79,25 @@ pub struct DeleteArguments {
 
 /// Arguments of `skein mask`.
 #[derive(Args)]
+#[command(group(ArgGroup::new("traces").args(["query", "ids", "id_files", "detectors"]).required(true).multiple(true)))]
 pub struct MaskArguments {
     /// Key of an attribute to redact in every scope, such as user.id. Can be repeated.
-    #[arg(long = "attribute", value_name = "KEY", required_unless_present = "pattern")]
+    #[arg(long = "attribute", value_name = "KEY", required_unless_present_any = ["pattern", "detectors"])]
     attributes: Vec<String>,
     /// Redact matches of this regular expression (TraceQL syntax) in all strings. With --attribute,
     /// only in those attributes.
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
     pattern: Option<String>,
+    /// Redact what this detector of ingestion rules finds, also in numbers: card_number, email or
+    /// bearer_token. Without a query or ids, it selects the traces too. Can be repeated.
+    #[arg(long = "detector", value_name = "NAME", value_parser = detector, conflicts_with = "pattern")]
+    detectors: Vec<Detector>,
     #[command(flatten)]
-    traces: DeleteArguments,
+    request: RequestArguments,
+}
+
+fn detector(name: &str) -> Result<Detector, serde_json::Error> {
+    serde_json::from_value(Value::from(name))
 }
 
 /// Arguments of `skein deletions`.
@@ -108,6 +126,8 @@ struct Receipt {
     query: Option<String>,
     attributes: Vec<String>,
     pattern: Option<String>,
+    #[serde(default)]
+    detectors: Vec<String>,
     key_name: Option<String>,
     requested: String,
     rewritten: Option<String>,
@@ -128,13 +148,37 @@ struct Receipt {
 
 /// Counts the traces, or asks the server to delete them.
 pub async fn delete(arguments: DeleteArguments) -> Result<ExitCode> {
-    request(arguments, json!({ "action": "delete" }), "deletes them").await
+    request(arguments.request, json!({ "action": "delete" }), "deletes them").await
 }
 
 /// Counts the traces, or asks the server to mask them.
 pub async fn mask(arguments: MaskArguments) -> Result<ExitCode> {
-    let MaskArguments { attributes, pattern, traces } = arguments;
-    let body = json!({ "action": "mask", "attributes": attributes, "pattern": pattern });
+    let MaskArguments { attributes, pattern, detectors, request: mut traces } = arguments;
+    if traces.query.is_none() && traces.ids.is_empty() && traces.id_files.is_empty() {
+        let window = Seconds::of(std::mem::take(&mut traces.window).times()?);
+        let tenant = traces.server.tenant();
+        let api = traces.server.clone().api()?;
+        let ids = detected_traces(&api, tenant.as_deref(), &detectors, &attributes, window).await?;
+        if ids.len() > IDS_MAX {
+            return Err(Error::invalid(format!(
+                "{} traces match, but a request accepts at most {IDS_MAX}: send several, with --start and --end",
+                ids.len()
+            )));
+        }
+        if ids.is_empty() && traces.yes {
+            return Err(Error::invalid("the mask changes nothing, since no trace matches"));
+        }
+        if ids.is_empty() {
+            output::print("No trace matches. Nothing was changed.\n")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        // Without the prefix, an id of decimal digits could be taken for a rounded number.
+        traces.ids = ids.iter().map(|id| format!("0x{id}")).collect();
+    }
+    let mut body = json!({ "action": "mask", "attributes": attributes, "pattern": pattern });
+    if !detectors.is_empty() {
+        body["detectors"] = json!(detectors);
+    }
     request(traces, body, "masks them").await
 }
 
@@ -166,7 +210,7 @@ pub async fn list(arguments: ListArguments) -> Result<ExitCode> {
 }
 
 /// Completes `body` from the arguments, and sends it. `effect` says what `--yes` does.
-async fn request(arguments: DeleteArguments, mut body: Value, effect: &str) -> Result<ExitCode> {
+async fn request(arguments: RequestArguments, mut body: Value, effect: &str) -> Result<ExitCode> {
     let (start, end) = arguments.window.times()?;
     body["query"] = json!(arguments.query);
     body["trace_ids"] = json!(Some(trace_ids(&arguments)?).filter(|ids| !ids.is_empty()));
@@ -203,7 +247,7 @@ async fn request(arguments: DeleteArguments, mut body: Value, effect: &str) -> R
 }
 
 /// Returns the ids of `--id` and `--ids-from`, each once. Errors: `Invalid`.
-fn trace_ids(arguments: &DeleteArguments) -> Result<Vec<String>> {
+fn trace_ids(arguments: &RequestArguments) -> Result<Vec<String>> {
     let mut ids = BTreeSet::new();
     for text in &arguments.ids {
         let wrong = |reason| Error::invalid(format!("--id {text:?} {reason}"));
@@ -335,6 +379,7 @@ impl Receipt {
         ];
         let lists = [
             ("attribute", &self.attributes),
+            ("detector", &self.detectors),
             ("blocked by", &self.obstacles),
             ("left", &self.left),
             ("not reached", &self.not_reached),

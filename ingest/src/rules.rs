@@ -89,7 +89,7 @@ impl RuleMetrics {
             tenants: tenant_labels(),
             spans: registry.counters(
                 "skein_ingest_rule_spans_total",
-                "Spans that an ingestion rule has dropped or changed",
+                "Spans that an ingestion rule has dropped or changed. The changed log records of a span count as one more span per request",
                 labels,
             )?,
             values: registry.counters(

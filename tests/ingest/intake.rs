@@ -285,8 +285,9 @@ fn a_trial_gives_no_all_clear_for_what_it_has_not_checked() {
     };
     proof("shop", &[cards], 3);
     assert!(proof("shpo", &[cards], 4).contains("No spans of the tenant shpo"));
-    assert!(proof("shop", &[off], 4).contains("All rules are switched off"));
-    assert!(proof("shop", &[mail, off], 0).contains("Rule off is switched off"));
+    assert!(proof("shop", &[off], 4).contains("Nothing was checked"));
+    assert!(proof("shop", &[mail, off], 4).contains("Rule off is switched off"));
+    proof("shop", &[mail], 0);
     let usage = printed(&skein(client, "shop", &["usage", "--by", "resource.taem"]), 0);
     assert!(usage.contains("No span that was read has resource.taem"), "{usage}");
 
@@ -295,6 +296,52 @@ fn a_trial_gives_no_all_clear_for_what_it_has_not_checked() {
         sql(client, "shop", "SELECT name FROM spans").len() == 1
     });
     assert!(proof("shop", &[cards], 4).contains("1 pending deletion"));
+}
+
+#[test]
+fn a_mask_by_detector_removes_what_a_trial_finds() {
+    let mut settings = harness::nothing_is_cut();
+    let compaction = json!({
+        "compaction_cycle": "200ms", "compacted_block_retention": "1s", "late_request_wait": "0s",
+    });
+    merge(&mut settings, json!({ "compactor": { "compaction": compaction } }));
+    merge(&mut settings, json!({ "storage": { "trace": { "blocklist_poll": "500ms" } } }));
+    let server = Server::start(settings);
+    let client = server.client();
+    let mut as_number = span_with(2, &[]);
+    as_number.attributes.push(attribute("v", OtlpValue::IntValue(4_242_424_242_424_242)));
+    let in_text = span_with(1, &[("v", "pay 4242 4242 4242 4242"), ("to", "jo@example.com")]);
+    send(client, "shop", &otlp::request("shop", vec![in_text, as_number]));
+    client.flush();
+    let live = vec![span_with(3, &[("v", "4242424242424242")]), span_with(4, &[("v", "4242")])];
+    send(client, "shop", &otlp::request("shop", live));
+
+    let cards = "{ name: cards, action: redact, detector: card_number }";
+    let mail = "{ name: mail, action: redact, detector: email }";
+    let statement = format!("SELECT matched_spans FROM try_rules('[{cards}, {mail}]')");
+    let expected = [3, 1, 3].map(|spans| json!({ "matched_spans": spans }));
+    assert_eq!(sql(client, "shop", &statement), expected, "a span counts once for all rules");
+    let statement = format!("SELECT trace_id FROM rule_matches('[{cards}]')");
+    let expected = [1, 2, 3].map(|trace| json!({ "trace_id": otlp::hex(&[trace; 16]) }));
+    assert_eq!(sql(client, "shop", &statement), expected);
+
+    let mask = ["mask", "--detector", "card_number"];
+    let dry_run = printed(&skein(client, "shop", &mask), 0);
+    assert!(dry_run.contains("changes 3 values in 3 traces"), "{dry_run}");
+    printed(&skein(client, "shpo", &mask), 1);
+    let for_real = [&mask[..], &["--yes", "--wait"]].concat();
+    let receipt = printed(&skein(client, "shop", &for_real), 0);
+    assert!(receipt.contains("erased: ") && receipt.contains("card_number"), "{receipt}");
+    until("a trial without matches", PATIENCE, || {
+        skein(client, "shop", &["intake", "try", "--all", "--rule", cards]).status.success()
+    });
+    for (trace, value) in [(1, "pay [redacted]"), (2, "[redacted]"), (3, "[redacted]"), (4, "4242")]
+    {
+        let found = wait(client.trace("shop", [trace; 16])).unwrap();
+        let stored = &found[0].scope_spans[0].spans[0].attributes;
+        assert!(stored.contains(&attribute("v", text(value))), "{stored:?}");
+    }
+    assert!(printed(&skein(client, "shop", &mask), 0).contains("No trace matches"));
 }
 
 fn random_span(random: &mut Random, id: u64) -> Span {

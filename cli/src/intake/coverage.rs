@@ -19,8 +19,8 @@ pub(super) fn gap(rows: &[Row], rules: &[Definition], tenant: Option<&str>) -> O
             "No spans{} in this time range, so nothing was checked. Check --tenant, --start and --end.",
             whose.unwrap_or_default()
         ))
-    } else if rules.iter().all(is_switched_off) {
-        Some("All rules are switched off, so nothing was checked.".to_owned())
+    } else if rules.iter().any(is_switched_off) {
+        Some("Nothing was checked for the rules that are switched off. To try only the others, name them in a file or with --rule.".to_owned())
     } else {
         None
     }

@@ -5,9 +5,11 @@
 //! | `rule_source` | reads rules from a file, from arguments or from the server |
 //! | `trial` | runs them on a sample, or on all spans in parts |
 //! | `coverage` | reports the spans that a trial did not check |
+//! | `detection` | finds the traces in which detectors find something, for a mask |
 //! | `report` | shows the result |
 
 mod coverage;
+mod detection;
 mod report;
 mod rule_source;
 mod trial;
@@ -20,6 +22,7 @@ use serde_json::json;
 use skein_base::error::{Error, Result};
 use skein_traceql::Static;
 
+pub(crate) use self::detection::detected_traces;
 use super::{
     output,
     server::{Seconds, ServerArguments, WindowArguments},
@@ -57,7 +60,7 @@ struct TryArguments {
     #[arg(long = "rule", value_name = "YAML", conflicts_with = "file")]
     rules: Vec<String>,
     /// Read every span instead of a sample, and exit with 3 if one matches. Exit with 4 if there are no
-    /// spans, or if a pending deletion or mask hides some.
+    /// spans, if a pending deletion or mask hides some, or if a rule is switched off.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -104,7 +107,7 @@ async fn try_rules(arguments: TryArguments) -> Result<ExitCode> {
         None => rule_source::of_lines(&arguments.rules)?,
     };
     let rules = rule_source::without_keys(definitions.clone())?;
-    let rows = trial::run(&api, &rules, window, arguments.all).await?;
+    let rows = trial::run(&api, &rules, window, arguments.all).await?.rows;
     let gap = coverage::gap(&rows, &definitions, tenant.as_deref());
     let notes = coverage::filter_notes(&definitions);
     match arguments.format {

@@ -28,6 +28,9 @@ pub(super) fn text(rows: &[Row], gap: Option<&str>) -> String {
             name(row),
             table::count(row.orphaned_spans, "span")
         );
+        if row.saved_bytes.is_some_and(|saved| saved < 0) {
+            text += "The store would grow, because such a span must store the id of its missing parent.\n";
+        }
     }
     text + &conclusion(together, rules.iter().any(Row::has_matches), !gap.is_empty()) + &gap
 }
@@ -44,7 +47,7 @@ fn line(row: &Row) -> Vec<String> {
     vec![
         name(row),
         row.action.clone().unwrap_or_default(),
-        row.matched_spans.map(table::grouped).unwrap_or_default(),
+        table::grouped(row.matched_spans),
         table::grouped(row.matched_values),
         format!("{sign}{}", table::bytes(saved.unsigned_abs())),
         if share.starts_with('<') && saved < 0 {

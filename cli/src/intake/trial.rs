@@ -19,7 +19,7 @@ const PARTS_MAX: u64 = 1_000;
 pub(super) struct Row {
     pub(super) rule: Option<String>,
     pub(super) action: Option<String>,
-    pub(super) matched_spans: Option<u64>,
+    pub(super) matched_spans: u64,
     pub(super) matched_values: u64,
     pub(super) orphaned_spans: u64,
     pub(super) saved_bytes: Option<i64>,
@@ -40,12 +40,12 @@ fn examples<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<Example>, D
 
 impl Row {
     pub(super) fn has_matches(&self) -> bool {
-        self.matched_spans.is_some_and(|spans| spans > 0) || self.matched_values > 0
+        self.matched_spans > 0 || self.matched_values > 0
     }
 
     /// Forgets the estimated counts. The saving stays, because only a sample measures it.
     fn reset(&mut self) {
-        self.matched_spans = self.matched_spans.map(|_| 0);
+        self.matched_spans = 0;
         self.matched_values = 0;
         self.orphaned_spans = 0;
         self.examples.clear();
@@ -54,7 +54,7 @@ impl Row {
     }
 
     fn add(&mut self, part: Self) {
-        self.matched_spans = self.matched_spans.zip(part.matched_spans).map(|(a, b)| a + b);
+        self.matched_spans += part.matched_spans;
         self.matched_values += part.matched_values;
         self.orphaned_spans += part.orphaned_spans;
         self.examples.extend(part.examples);
@@ -65,15 +65,20 @@ impl Row {
     }
 }
 
+/// The result of a trial.
+pub(super) struct Trial {
+    pub(super) rows: Vec<Row>,
+    /// The parts of the time range in which a match was read.
+    pub(super) matching_parts: Vec<Seconds>,
+}
+
 /// Tries `rules`, a JSON list. With `reads_all`, the counts are those of all spans. Errors: those of the server.
-pub(super) async fn run(
-    api: &Api,
-    rules: &str,
-    window: Seconds,
-    reads_all: bool,
-) -> Result<Vec<Row>> {
+pub(super) async fn run(api: &Api, rules: &str, window: Seconds, reads_all: bool) -> Result<Trial> {
     let mut rows = ask(api, rules, window, SAMPLE_SPANS).await?;
-    let Some(sample) = rows.first().filter(|row| row.sampled && reads_all) else { return Ok(rows) };
+    let Some(sample) = rows.first().filter(|row| row.sampled && reads_all) else {
+        let matching_parts = Vec::from_iter(rows.iter().any(Row::has_matches).then_some(window));
+        return Ok(Trial { rows, matching_parts });
+    };
     let all_spans = sample.spans;
     let mut parts = if all_spans <= PART_SPANS_MAX {
         vec![(window, PART_SPANS_MAX)]
@@ -81,6 +86,7 @@ pub(super) async fn run(
         divided(window, sample)
     };
     rows.iter_mut().for_each(Row::reset);
+    let mut matching_parts = Vec::new();
     // The newest part comes first. Compaction may unite the parts of a trace meanwhile, which moves spans only
     // to an earlier start.
     while let Some((part, spans_max)) = parts.pop() {
@@ -89,13 +95,14 @@ pub(super) async fn run(
             parts.extend(divided(part, sample));
             continue;
         }
+        matching_parts.extend(found.iter().any(Row::has_matches).then_some(part));
         rows.iter_mut().zip(found).for_each(|(sum, row)| sum.add(row));
         if !parts.is_empty() {
             let read = table::grouped(rows[0].read_spans);
             eprintln!("skein: read {read} of about {}", table::count(all_spans, "span"));
         }
     }
-    Ok(rows)
+    Ok(Trial { rows, matching_parts })
 }
 
 async fn ask(api: &Api, rules: &str, window: Seconds, spans_max: u64) -> Result<Vec<Row>> {

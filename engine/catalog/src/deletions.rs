@@ -27,6 +27,7 @@ use super::{
     conditional::{TRIES_MAX, changes_too_often, write_if_unchanged},
     markers::{delete_deletion_marker, write_deletion_marker},
     ranges::Ranges,
+    redaction::{Redaction, detectors::Detector},
     removal::or_gone,
 };
 
@@ -51,7 +52,22 @@ pub enum Action {
         attributes: Vec<String>,
         /// A regular expression whose matches are replaced.
         pattern: Option<String>,
+        /// The built-in patterns that take the place of `pattern`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        detectors: Vec<Detector>,
     },
+}
+
+impl Action {
+    /// Compiles a mask. Returns None for a deletion. Errors: `Invalid`.
+    pub fn redaction(&self) -> Result<Option<Redaction>> {
+        match self {
+            Self::Delete => Ok(None),
+            Self::Mask { attributes, pattern, detectors } => {
+                Redaction::with_detectors(attributes, pattern.as_deref(), detectors).map(Some)
+            }
+        }
+    }
 }
 
 /// The progress of a request.
@@ -418,9 +434,11 @@ pub async fn finish(store: &dyn ObjectStore, tenant: &TenantId, deletion: &Delet
     let id = deletion.id;
     let action = match &deletion.action {
         Action::Delete => Action::Delete,
-        Action::Mask { attributes, .. } => {
-            Action::Mask { attributes: attributes.clone(), pattern: None }
-        }
+        Action::Mask { attributes, detectors, .. } => Action::Mask {
+            attributes: attributes.clone(),
+            pattern: None,
+            detectors: detectors.clone(),
+        },
     };
     let (times, receipt) = (Ranges::default(), deletion.receipt.clone());
     let done = Deletion { id, action, query: None, traces: Vec::new(), times, receipt };
@@ -451,7 +469,11 @@ pub(crate) mod tests {
     pub(crate) fn mask(number: u128, traces: &[u128]) -> Deletion {
         Deletion {
             id: id(number),
-            action: Action::Mask { attributes: vec!["url".into()], pattern: Some("secret".into()) },
+            action: Action::Mask {
+                attributes: vec!["url".into()],
+                pattern: Some("secret".into()),
+                detectors: Vec::new(),
+            },
             query: Some("{ span.url = \"secret\" }".into()),
             traces: traces.to_vec(),
             times: Ranges::of([5]),
@@ -479,6 +501,14 @@ pub(crate) mod tests {
         let done = read(&store, &tenant, id(1)).await.unwrap().unwrap();
         assert_eq!((&done.receipt, done.traces.len()), (&first.receipt, 0));
         assert!(!String::from_utf8_lossy(&encode(&done).unwrap()).contains("secret"));
+    }
+
+    #[test]
+    fn a_mask_without_detectors_has_the_stored_form_of_version_0_6() {
+        let stored = r#"{"mask":{"attributes":["url"],"pattern":"secret"}}"#;
+        let action: Action = serde_json::from_str(stored).unwrap();
+        assert_eq!(action, mask(1, &[]).action);
+        assert_eq!(serde_json::to_string(&action).unwrap(), stored);
     }
 
     #[tokio::test]

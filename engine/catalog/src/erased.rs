@@ -230,8 +230,8 @@ async fn read_scope(
 fn rule_of(action: Action) -> Option<MaskRule> {
     match action {
         Action::Delete => None,
-        Action::Mask { attributes, pattern } => {
-            Some(MaskRule { attributes, pattern, look_alikes: None })
+        Action::Mask { attributes, pattern, detectors } => {
+            Some(MaskRule { attributes, pattern, detectors, look_alikes: None })
         }
     }
 }

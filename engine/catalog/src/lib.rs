@@ -15,7 +15,7 @@
 //! | [`replicas`] | second copies of the manifest and the segments that downsampled days depend on |
 //! | `view`, `edits` | the view of a tenant, and changes to it |
 //! | [`deletions`], [`kept`] | requests to delete or mask traces; single traces that are kept |
-//! | [`redaction`] | applies the rule of a mask to spans, and previews its effect |
+//! | [`redaction`] | applies the rule of a mask to spans, and previews its effect; the detectors of secrets |
 //! | [`cancellation`], [`tombstones`] | cancels an open request; remembers the traces of a finished one |
 //! | [`checkpoint`], [`restore_lock`] | a state to go back to; how a restore changes the manifest |
 //! | [`restore_hold`] | how a restore holds back retention and purges |

@@ -1,11 +1,12 @@
 //! Masks texts in spans. Ids, times, numbers of items and attribute keys stay as they are.
 
+pub mod detectors;
 mod json;
 mod preview;
 mod shape;
 mod text;
 
-use std::{collections::HashSet, fmt};
+use std::{collections::HashSet, fmt, ops::Range};
 
 use regex::bytes::Regex;
 use skein_base::{
@@ -18,7 +19,7 @@ use skein_proto::otlp::{
 };
 pub use skein_spans::content::masked::REDACTED;
 
-use self::shape::LookAlikes;
+use self::{detectors::Detector, shape::LookAlikes};
 pub use self::{
     preview::{Effect, Leftover, Preview},
     shape::{MaskRule, ShapeSurvey},
@@ -58,6 +59,8 @@ pub struct Redaction {
     /// Empty if the pattern applies to all texts.
     keys: HashSet<String>,
     pattern: Option<Regex>,
+    /// Empty if there is a pattern.
+    detectors: Vec<Detector>,
     /// Set if the pattern is only the shape of the real one.
     look_alikes: Option<LookAlikes>,
 }
@@ -74,18 +77,36 @@ impl Redaction {
     /// With both, it masks the matches in these attributes. `pattern` has the form of
     /// [`stored_pattern`]. Errors: `Invalid`.
     pub fn new(attributes: &[String], pattern: Option<&str>) -> Result<Self> {
+        Self::with_detectors(attributes, pattern, &[])
+    }
+
+    /// Works like [`new`](Self::new), but `detectors` may take the place of the pattern. Unlike a pattern, they
+    /// also replace whole numbers.
+    pub fn with_detectors(
+        attributes: &[String],
+        pattern: Option<&str>,
+        detectors: &[Detector],
+    ) -> Result<Self> {
+        if pattern.is_some() && !detectors.is_empty() {
+            return Err(Error::invalid("a mask takes either a pattern or detectors"));
+        }
         if attributes.iter().any(String::is_empty) || pattern == Some("") {
             return Err(Error::invalid(
                 "the attributes and the pattern of a mask must not be empty",
             ));
         }
-        if attributes.is_empty() && pattern.is_none() {
-            return Err(Error::invalid("a mask needs attributes, a pattern, or both"));
+        if attributes.is_empty() && pattern.is_none() && detectors.is_empty() {
+            return Err(Error::invalid("a mask needs attributes, a pattern or a detector"));
         }
         let pattern = pattern.map(pattern::compile_stored).transpose().map_err(wrong_pattern)?;
         let plain = attributes.iter().filter_map(|key| without_scope(key)).map(str::to_owned);
         let keys = plain.chain(attributes.iter().cloned());
-        Ok(Self { keys: keys.collect(), pattern, look_alikes: None })
+        Ok(Self { keys: keys.collect(), pattern, detectors: detectors.to_vec(), look_alikes: None })
+    }
+
+    /// Returns true if it searches texts for secrets, and false if it replaces whole attributes.
+    pub fn searches(&self) -> bool {
+        self.pattern.is_some() || !self.detectors.is_empty()
     }
 
     /// Masks `spans`, and returns true if that has changed them. A second call changes nothing.
@@ -95,15 +116,15 @@ impl Redaction {
 
     /// Masks a text that is not an attribute, such as the name of a span. Returns true if it changes.
     pub fn name(&self, text: &mut String) -> bool {
-        self.keys.is_empty() && self.text(text)
+        self.keys.is_empty() && self.text("", text)
     }
 
     /// Masks a text that is the value of attribute `key`. Returns true if it changes.
     pub fn attribute_text(&self, key: &str, text: &mut String) -> bool {
-        match self.pattern {
-            _ if !self.covers(key) => false,
-            Some(_) => self.text(text),
-            None => std::mem::replace(text, REDACTED.to_owned()) != REDACTED,
+        match () {
+            () if !self.covers(key) => false,
+            () if self.searches() => self.text(key, text),
+            () => std::mem::replace(text, REDACTED.to_owned()) != REDACTED,
         }
     }
 
@@ -116,41 +137,77 @@ impl Redaction {
             Field::Text(_, text) => return self.name(text),
             Field::Attribute(_, attribute) => attribute,
         };
-        match self.pattern {
-            _ if !self.covers(&attribute.key) => false,
-            Some(_) => attribute.value.as_mut().is_some_and(|value| self.value(value)),
-            None => {
+        let KeyValue { key, value, .. } = attribute;
+        match () {
+            () if !self.covers(key) => false,
+            () if self.searches() => value.as_mut().is_some_and(|value| self.value(key, value)),
+            () => {
                 let redacted = AnyValue { value: Some(Value::StringValue(REDACTED.to_owned())) };
-                attribute.value.replace(redacted) != attribute.value
+                value.replace(redacted) != *value
             }
         }
     }
 
-    fn value(&self, value: &mut AnyValue) -> bool {
+    /// `key` is that of the attribute, followed by those of the maps around `value`.
+    fn value(&self, key: &str, value: &mut AnyValue) -> bool {
+        if let Some(masked) = self.masked_number(key, value) {
+            value.value = Some(Value::StringValue(masked));
+            return true;
+        }
         match &mut value.value {
-            Some(Value::StringValue(text)) => self.text(text),
-            Some(Value::BytesValue(bytes)) => self.masked(bytes).map(|it| *bytes = it).is_some(),
-            Some(Value::ArrayValue(list)) => any_changed(&mut list.values, |it| self.value(it)),
+            Some(Value::StringValue(text)) => self.text(key, text),
+            Some(Value::BytesValue(bytes)) => {
+                self.masked(key, bytes).map(|it| *bytes = it).is_some()
+            }
+            Some(Value::ArrayValue(list)) => {
+                any_changed(&mut list.values, |it| self.value(key, it))
+            }
             // The keys of a nested map are data, and belong to the value.
             Some(Value::KvlistValue(list)) => any_changed(&mut list.values, |entry| {
-                self.text(&mut entry.key) | entry.value.as_mut().is_some_and(|it| self.value(it))
+                let has_new_key = self.text("", &mut entry.key);
+                let path = format!("{key}.{}", entry.key);
+                has_new_key | entry.value.as_mut().is_some_and(|it| self.value(&path, it))
             }),
             _ => false,
         }
     }
 
-    fn text(&self, text: &mut String) -> bool {
-        let Some(masked) = self.masked(text.as_bytes()) else { return false };
+    /// Returns the text that replaces a whole number in which a detector finds a secret.
+    fn masked_number(&self, key: &str, value: &AnyValue) -> Option<String> {
+        let number = match value.value {
+            _ if self.detectors.is_empty() => return None,
+            Some(Value::IntValue(number)) => number,
+            Some(Value::DoubleValue(number)) if (number as i64) as f64 == number => number as i64,
+            _ => return None,
+        };
+        let mut digits = number.to_string();
+        self.text(key, &mut digits).then_some(digits)
+    }
+
+    fn text(&self, key: &str, text: &mut String) -> bool {
+        let Some(masked) = self.masked(key, text.as_bytes()) else { return false };
         *text = String::from_utf8(masked).unwrap_or_else(|_| REDACTED.to_owned());
         true
     }
 
-    /// Returns the text without matches of the pattern, or None if it has none.
-    fn masked(&self, text: &[u8]) -> Option<Vec<u8>> {
-        let pattern = self.pattern.as_ref()?;
-        match &self.look_alikes {
-            Some(look_alikes) => redact(text, &|text| look_alikes.secrets(pattern, text)),
-            None => redact_matches(pattern, text),
+    /// Returns the text without its secrets, or None if it has none.
+    fn masked(&self, key: &str, text: &[u8]) -> Option<Vec<u8>> {
+        redact(text, &|part| self.secrets(key, part))
+    }
+
+    /// Returns the positions of the secrets in `text`, which belongs to the attribute `key`, by ascending starts.
+    fn secrets(&self, key: &str, text: &[u8]) -> Vec<Range<usize>> {
+        match (&self.pattern, &self.look_alikes) {
+            (Some(shape), Some(look_alikes)) => look_alikes.secrets(shape, text),
+            (Some(pattern), None) => pattern.find_iter(text).map(|found| found.range()).collect(),
+            (None, _) => {
+                let mut secrets = Vec::new();
+                for detector in &self.detectors {
+                    detector.find(text, key.as_bytes(), &mut secrets);
+                }
+                secrets.sort_by_key(|secret| secret.start);
+                secrets
+            }
         }
     }
 }
@@ -320,6 +377,25 @@ mod tests {
             masked(&["user.id"], Some("[0-9]*"), before),
             spans(text("u-[redacted]"), "4711")
         );
+    }
+
+    #[test]
+    fn a_detector_masks_texts_and_whole_numbers_also_in_late_spans() {
+        let cards = [Detector::CardNumber];
+        let open = Redaction::with_detectors(&[], None, &cards).unwrap();
+        let finished = ShapeSurvey::new(&[], None).with_detectors(&cards).rule().redaction();
+        for redaction in [open, finished] {
+            for number in [
+                Value::IntValue(4_242_424_242_424_242),
+                Value::DoubleValue(4_242_424_242_424_242.0),
+            ] {
+                let mut stored = spans(number, "order 4711: 4242 4242 4242 4242");
+                assert!(redaction.apply(&mut stored));
+                assert_eq!(stored, spans(text(REDACTED), "order 4711: [redacted]"));
+            }
+            assert!(!redaction.apply(&mut spans(Value::IntValue(4_242_424_242_424_243), "ok")));
+        }
+        assert!(Redaction::with_detectors(&[], Some("a"), &cards).is_err());
     }
 
     #[test]

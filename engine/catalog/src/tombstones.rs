@@ -12,7 +12,12 @@ use skein_base::{
 use skein_spans::BlockId;
 use twox_hash::XxHash64;
 
-use super::{cancellation::prefix, ranges::Ranges, records, redaction::MaskRule};
+use super::{
+    cancellation::prefix,
+    ranges::Ranges,
+    records,
+    redaction::{MaskRule, detectors::Detector},
+};
 
 /// The seed of [`hash`]. It is part of the format.
 const SEED: u64 = u64::from_be_bytes(*b"skeindel");
@@ -44,6 +49,8 @@ struct Stored {
 struct StoredMask {
     attributes: Vec<String>,
     shape: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    detectors: Vec<Detector>,
     /// Encoded like [`Stored::hashes`].
     look_alikes: Option<String>,
 }
@@ -93,6 +100,7 @@ impl Tombstones {
             mask: self.mask.as_ref().map(|rule| StoredMask {
                 attributes: rule.attributes.clone(),
                 shape: rule.pattern.clone(),
+                detectors: rule.detectors.clone(),
                 look_alikes: rule.look_alikes.as_deref().map(encode),
             }),
         };
@@ -120,6 +128,7 @@ impl Tombstones {
                 mask: stored.mask.map(|mask| MaskRule {
                     attributes: mask.attributes,
                     pattern: mask.shape,
+                    detectors: mask.detectors,
                     look_alikes: mask.look_alikes.map(|text| decode(&text).unwrap_or_default()),
                 }),
             })

@@ -32,7 +32,7 @@ use skein_intake::{
     rules::Rules,
     stored::{
         Reading,
-        trial::{Trial, trial},
+        trial::{Trial, matching_traces, trial},
         usage::{Grouping, Usage, usage},
     },
 };
@@ -40,7 +40,7 @@ use skein_source::{set::SourceSet, stats::ScanMetrics};
 
 use super::{
     columns::UTC,
-    intake_rows::{trial_rows, usage_rows},
+    intake_rows::{match_rows, trial_rows, usage_rows},
 };
 use skein_plan::{
     analysis::{Analysis, DifferencesRequest, time_of_old_faults},
@@ -66,6 +66,11 @@ pub(crate) enum Question {
         window: Window,
         spans: u64,
     },
+    /// The traces that the rules change.
+    Matches {
+        rules: Rules,
+        window: Window,
+    },
 }
 
 /// The answer of an analysis as a table.
@@ -83,7 +88,9 @@ impl AnalysisTable {
         match &self.question {
             Question::Changes(window) => vec![time_of_old_faults(*window)],
             Question::Differences(request) => vec![request.window],
-            Question::Usage { window, .. } | Question::Trial { window, .. } => vec![*window],
+            Question::Usage { window, .. }
+            | Question::Trial { window, .. }
+            | Question::Matches { window, .. } => vec![*window],
         }
     }
 
@@ -111,6 +118,9 @@ impl AnalysisTable {
             Question::Trial { rules, window, spans } => {
                 trial_rows(rules, &trial(reading(*window), rules.clone(), *spans).await?)
             }
+            Question::Matches { rules, window } => {
+                match_rows(&matching_traces(reading(*window), rules.clone()).await?)
+            }
         })
     }
 }
@@ -123,6 +133,7 @@ impl TableProvider for AnalysisTable {
             Question::Differences(_) => difference_rows(&Differences::default()).schema(),
             Question::Usage { .. } => usage_rows(&Usage::default()).schema(),
             Question::Trial { .. } => trial_rows(&Rules::default(), &Trial::default()).schema(),
+            Question::Matches { .. } => match_rows(&[]).schema(),
         }
     }
 
@@ -163,6 +174,7 @@ impl DisplayAs for AnalysisExec {
             Question::Differences(it) => (format!("differences of [{}]", it.query), &it.window),
             Question::Usage { grouping, window, .. } => (format!("usage by {grouping}"), window),
             Question::Trial { window, .. } => ("trial of ingestion rules".to_owned(), window),
+            Question::Matches { window, .. } => ("matches of ingestion rules".to_owned(), window),
         };
         let (Window { start_seconds, end_seconds }, sources) = (window, &self.table.sources);
         write!(

@@ -1,4 +1,4 @@
-//! The rows of `usage()` and `try_rules()`.
+//! The rows of `usage()`, `try_rules()` and `rule_matches()`.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub(super) fn trial_rows(rules: &Rules, trial: &Trial) -> RecordBatch {
     batch_of([
         ("rule", texts(rows, |it| it.0.map(Rule::name)), true),
         ("action", texts(rows, |it| it.0.map(|rule| rule.action().name())), true),
-        ("matched_spans", rounded(rows, |it| it.0.map(|_| it.1.spans)), true),
+        ("matched_spans", rounded(rows, |it| Some(it.1.spans)), false),
         ("matched_values", rounded(rows, |it| Some(it.1.values)), false),
         ("orphaned_spans", rounded(rows, |it| Some(it.1.orphans)), false),
         ("saved_bytes", rounded(rows, |it| trial.stored_bytes.map(|_| it.1.saved_bytes)), true),
@@ -61,6 +61,10 @@ pub(super) fn trial_rows(rules: &Rules, trial: &Trial) -> RecordBatch {
         ("end_time", time(trial.times.as_ref().map(|times| times.end)), true),
         ("pending_deletions", counts(rows, |_| trial.pending_deletions), false),
     ])
+}
+
+pub(super) fn match_rows(trace_ids: &[String]) -> RecordBatch {
+    batch_of([("trace_id", texts(trace_ids, |id| Some(id.as_str())), false)])
 }
 
 fn flags(rows: usize, flag: bool) -> ArrayRef {

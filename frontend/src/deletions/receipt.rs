@@ -22,9 +22,11 @@ const NOT_REACHED: [&str; 6] = [
 /// Returns the answer of `GET /api/deletions/ID`.
 pub(crate) fn receipt(deletion: &Deletion) -> Value {
     let receipt = &deletion.receipt;
-    let (action, attributes, pattern) = match &deletion.action {
-        Action::Delete => ("delete", &[][..], None),
-        Action::Mask { attributes, pattern } => ("mask", &attributes[..], pattern.as_deref()),
+    let (action, attributes, pattern, detectors) = match &deletion.action {
+        Action::Delete => ("delete", &[][..], None, &[][..]),
+        Action::Mask { attributes, pattern, detectors } => {
+            ("mask", &attributes[..], pattern.as_deref(), &detectors[..])
+        }
     };
     let state = match receipt.state {
         State::Erased if receipt.is_undone() => "restored",
@@ -43,6 +45,7 @@ pub(crate) fn receipt(deletion: &Deletion) -> Value {
         "query": deletion.query,
         "attributes": attributes,
         "pattern": pattern.map(written_pattern),
+        "detectors": detectors,
         "key_name": receipt.key_name,
         "requested": format_rfc3339(receipt.requested_unix_nano),
         "rewritten": receipt.rewritten_unix_nano.map(format_rfc3339),

@@ -234,8 +234,9 @@ impl<'a> Checks<'a> {
         let mut secrets = Secrets::default();
         let mut has_seen_all = true;
         match &request.action {
-            Action::Mask { attributes, pattern } => {
-                let redaction = Redaction::new(attributes, pattern.as_deref())?;
+            Action::Mask { attributes, pattern, detectors } => {
+                let redaction =
+                    Redaction::with_detectors(attributes, pattern.as_deref(), detectors)?;
                 let values = named.iter().filter(|it| !it.is_pattern);
                 secrets.pattern = redaction.search_pattern(values.map(|it| (&*it.key, &*it.text)));
                 secrets.are_in_query =

@@ -11,7 +11,7 @@ use skein_base::{
 };
 use skein_catalog::{
     deletions::Action,
-    redaction::{Redaction, stored_pattern},
+    redaction::{detectors::Detector, stored_pattern},
 };
 use skein_spans::TraceId;
 use skein_traceql::QueryBody;
@@ -32,6 +32,7 @@ struct Body {
     action: ActionName,
     attributes: Option<Vec<String>>,
     pattern: Option<String>,
+    detectors: Option<Vec<Detector>>,
     dry_run: Option<bool>,
     max_traces: Option<u64>,
     allow_partial: Option<bool>,
@@ -126,17 +127,19 @@ impl Body {
     }
 
     fn action(&self) -> Result<Action> {
-        match (self.action, &self.attributes, &self.pattern) {
-            (ActionName::Delete, None, None) => Ok(Action::Delete),
+        match (self.action, &self.attributes, &self.pattern, &self.detectors) {
+            (ActionName::Delete, None, None, None) => Ok(Action::Delete),
             (ActionName::Delete, ..) => Err(Error::invalid(
-                "attributes and pattern can be used only with the action mask: delete removes \
+                "attributes, pattern and detectors can be used only with the action mask: delete removes \
                  whole traces",
             )),
-            (ActionName::Mask, attributes, pattern) => {
+            (ActionName::Mask, attributes, pattern, detectors) => {
                 let attributes = attributes.clone().unwrap_or_default();
                 let pattern = pattern.as_deref().map(stored_pattern).transpose()?;
-                Redaction::new(&attributes, pattern.as_deref())?;
-                Ok(Action::Mask { attributes, pattern })
+                let detectors = detectors.clone().unwrap_or_default();
+                let action = Action::Mask { attributes, pattern, detectors };
+                action.redaction()?;
+                Ok(action)
             }
         }
     }

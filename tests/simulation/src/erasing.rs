@@ -108,8 +108,14 @@ impl Simulation {
         }
         let action = match (erasure.is_mask, self.random.one_in(2)) {
             (false, _) => Action::Delete,
-            (true, true) => Action::Mask { attributes: vec![USER.into()], pattern: None },
-            (true, false) => Action::Mask { attributes: Vec::new(), pattern: Some(user.clone()) },
+            (true, true) => {
+                Action::Mask { attributes: vec![USER.into()], pattern: None, detectors: Vec::new() }
+            }
+            (true, false) => Action::Mask {
+                attributes: Vec::new(),
+                pattern: Some(user.clone()),
+                detectors: Vec::new(),
+            },
         };
         let (requested_unix_nano, traces) = (self.time.now_unix_nano(), ids.len() as u64);
         let deletion = Arc::new(Deletion {

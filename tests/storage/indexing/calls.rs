@@ -396,7 +396,11 @@ fn a_masked_service_leaves_the_totals_that_link_to_it() {
         let requested_unix_nano = shop.indexer.clock.now_unix_nano();
         let deletion = Deletion {
             id: BlockId::random(),
-            action: Action::Mask { attributes: Vec::new(), pattern: Some(SECRET.to_owned()) },
+            action: Action::Mask {
+                attributes: Vec::new(),
+                pattern: Some(SECRET.to_owned()),
+                detectors: Vec::new(),
+            },
             query: None,
             traces: vec![500],
             times: std::iter::once(0..u64::MAX).collect(),

@@ -101,7 +101,7 @@ async fn shop(own: TenantCompaction) -> Compactors {
 }
 
 fn mask() -> Action {
-    Action::Mask { attributes: Vec::new(), pattern: Some(SECRET.to_owned()) }
+    Action::Mask { attributes: Vec::new(), pattern: Some(SECRET.to_owned()), detectors: Vec::new() }
 }
 
 pub async fn request(world: &Compactors, action: Action, traces: &[u128]) -> BlockId {

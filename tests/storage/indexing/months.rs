@@ -165,7 +165,11 @@ fn a_mask_removes_the_values_of_discarded_spans() {
             let traces = Vec::from_iter(month.world.search("{ }").await.into_keys());
             let id = request(
                 &month.world,
-                Action::Mask { attributes: vec!["tier".into()], pattern: None },
+                Action::Mask {
+                    attributes: vec!["tier".into()],
+                    pattern: None,
+                    detectors: Vec::new(),
+                },
                 &traces,
             )
             .await;

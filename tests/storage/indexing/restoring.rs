@@ -149,7 +149,7 @@ async fn assert_stays(world: &Compactors, process: &Process, expected: &Answers)
 }
 
 fn mask() -> Action {
-    Action::Mask { attributes: Vec::new(), pattern: Some("work".to_owned()) }
+    Action::Mask { attributes: Vec::new(), pattern: Some("work".to_owned()), detectors: Vec::new() }
 }
 
 async fn request(world: &Compactors, action: Action, traces: &[u128]) -> BlockId {

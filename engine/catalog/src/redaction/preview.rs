@@ -87,6 +87,11 @@ impl Redaction {
         self.pattern.as_ref().filter(|pattern| redact_matches(pattern, ORDINARY_TEXT).is_none())
     }
 
+    /// Returns true if a detector finds a secret in `text`.
+    fn detects(&self, text: &str) -> bool {
+        !self.detectors.is_empty() && self.masked("", text.as_bytes()).is_some()
+    }
+
     /// Returns a TraceQL pattern for strings that contain a secret of this mask: a match of its pattern,
     /// or one of the `named` values of attributes that it replaces. None if no secret is known.
     pub fn search_pattern<'a>(
@@ -97,8 +102,8 @@ impl Redaction {
             return Some(format!(".*(?:{}).*", written_pattern(pattern.as_str())));
         }
         let mut secrets = BTreeSet::new();
-        for (_, value) in named.filter(|(key, _)| self.covers(key)) {
-            collect(self, value.as_bytes(), &mut secrets);
+        for (key, value) in named.filter(|(key, _)| self.covers(key)) {
+            collect(self, key, value.as_bytes(), &mut secrets);
         }
         let secrets = secrets.iter().filter_map(|secret| str::from_utf8(secret).ok());
         let term = |secret: &str| match (regex::escape(secret), secret.len()) {
@@ -134,7 +139,7 @@ impl<'a> Preview<'a> {
     /// value, it is a secret in all traces.
     pub fn add_named(&mut self, key: &str, value: &str) {
         if self.redaction.covers(key) {
-            collect(self.redaction, value.as_bytes(), &mut self.named_secrets);
+            collect(self.redaction, key, value.as_bytes(), &mut self.named_secrets);
         }
     }
 
@@ -152,7 +157,7 @@ impl<'a> Preview<'a> {
         let (mut secret_keys, mut left) = (BTreeSet::new(), BTreeMap::new());
         for group in groups {
             let finder = Finder::new(group, self.specific_pattern)?;
-            let is_secret = |key: &&String| finder.is_in_key(key);
+            let is_secret = |key: &&String| finder.is_in_key(key) || self.redaction.detects(key);
             secret_keys.extend(tally.keys.iter().filter(is_secret).cloned());
             let mut position = 0_usize;
             walk(spans, &mut |field| {
@@ -162,8 +167,10 @@ impl<'a> Preview<'a> {
                 }
                 false
             });
-            for text in shown.iter_mut().filter(|text| finder.is_in(text.as_bytes())) {
-                REDACTED.clone_into(text);
+            for text in shown.iter_mut() {
+                if finder.is_in(text.as_bytes()) || self.redaction.detects(text) {
+                    REDACTED.clone_into(text);
+                }
             }
         }
 
@@ -199,7 +206,7 @@ impl<'a> Preview<'a> {
         let redaction = self.redaction;
         match &field {
             Field::Text(_, text) if redaction.keys.is_empty() => {
-                collect(redaction, text.as_bytes(), secrets);
+                collect(redaction, "", text.as_bytes(), secrets);
             }
             Field::Text(..) => {}
             Field::Attribute(_, KeyValue { key, value, .. }) => {
@@ -210,7 +217,7 @@ impl<'a> Preview<'a> {
                     self.effect.found_keys.insert(key.clone());
                 }
                 if redaction.covers(key) {
-                    leaves(value.as_ref(), &mut |leaf| collect_leaf(redaction, leaf, secrets));
+                    leaves(value.as_ref(), &mut |leaf| collect_leaf(redaction, key, leaf, secrets));
                 }
             }
         }
@@ -239,7 +246,8 @@ impl<'a> Preview<'a> {
         let Redaction { keys, pattern, .. } = self.redaction;
         let own_pattern = pattern.as_ref().filter(|_| self.redaction.covers(key));
         let is_masked_key = |name: &str| {
-            pattern.is_none() && (keys.contains(name) || keys.contains(&format!("{key}.{name}")))
+            !self.redaction.searches()
+                && (keys.contains(name) || keys.contains(&format!("{key}.{name}")))
         };
         let mut found = None;
         leaves(value, &mut |leaf| {
@@ -321,18 +329,17 @@ fn leaves(value: Option<&AnyValue>, visit: &mut dyn FnMut(Leaf<'_>)) {
     }
 }
 
-fn collect_leaf(redaction: &Redaction, leaf: Leaf<'_>, secrets: &mut BTreeSet<Vec<u8>>) {
-    match (leaf, redaction.pattern.is_some()) {
-        (Leaf::Text(text) | Leaf::Bytes(text), _) | (Leaf::Number(text), false) => {
-            collect(redaction, text, secrets);
-        }
-        (Leaf::Key(key), true) => collect(redaction, key.as_bytes(), secrets),
-        (Leaf::Number(_), true) | (Leaf::Key(_), false) => {}
+fn collect_leaf(redaction: &Redaction, key: &str, leaf: Leaf<'_>, secrets: &mut BTreeSet<Vec<u8>>) {
+    match leaf {
+        Leaf::Text(text) | Leaf::Bytes(text) => collect(redaction, key, text, secrets),
+        Leaf::Number(text) if redaction.pattern.is_none() => collect(redaction, key, text, secrets),
+        Leaf::Key(name) if redaction.searches() => collect(redaction, "", name.as_bytes(), secrets),
+        Leaf::Number(_) | Leaf::Key(_) => {}
     }
 }
 
-/// Adds the parts of `text` that the mask replaces to `secrets`, also as they stand in a URL.
-fn collect(redaction: &Redaction, text: &[u8], secrets: &mut BTreeSet<Vec<u8>>) {
+/// Adds the parts of `text` that the mask replaces under `key` to `secrets`, also as they stand in a URL.
+fn collect(redaction: &Redaction, key: &str, text: &[u8], secrets: &mut BTreeSet<Vec<u8>>) {
     let mut add = |secret: &[u8]| {
         if secret.len() >= SECRET_BYTES_MIN && !contains(REDACTED.as_bytes(), secret) {
             let start = &secret[..secret.len().min(SECRET_BYTES_MAX)];
@@ -340,14 +347,14 @@ fn collect(redaction: &Redaction, text: &[u8], secrets: &mut BTreeSet<Vec<u8>>) 
             secrets.insert(start.to_vec());
         }
     };
-    match &redaction.pattern {
-        Some(pattern) => visit_decoded(text, &mut |part, is_json| {
-            if !is_json {
-                pattern.find_iter(part).for_each(|found| add(found.as_bytes()));
-            }
-        }),
-        None => add(text),
+    if !redaction.searches() {
+        return add(text);
     }
+    visit_decoded(text, &mut |part, is_json| {
+        if !is_json {
+            redaction.secrets(key, part).into_iter().for_each(|secret| add(&part[secret]));
+        }
+    });
 }
 
 /// `part` must not be empty.
@@ -420,7 +427,10 @@ mod tests {
     use skein_testkit::random::{Random, fuzz_rounds, seed};
 
     use super::{
-        super::tests::{pair, spans, text},
+        super::{
+            detectors::Detector,
+            tests::{pair, spans, text},
+        },
         *,
     };
 
@@ -490,6 +500,19 @@ mod tests {
             let found = effect.leftovers.keys().map(|(place, reason)| (place.as_str(), *reason));
             assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "{keys:?} {pattern:?}");
         }
+    }
+
+    #[test]
+    fn a_detector_reports_a_key_that_it_leaves_without_showing_it() {
+        let redaction = Redaction::with_detectors(&[], None, &[Detector::CardNumber]).unwrap();
+        let mut preview = Preview::new(&redaction);
+        let number = pair("n", Value::IntValue(4_242_424_242_424_242));
+        let attributes = vec![number, pair("paid.4111111111111111", text("yes"))];
+        preview.add(&mut trace(attributes), &mut []).unwrap();
+        let effect = preview.finish();
+        assert_eq!(effect.changes, BTreeMap::from([("span.n".to_owned(), 1)]));
+        let left = ("span.[redacted]".to_owned(), Leftover::Key);
+        assert_eq!(effect.leftovers, BTreeMap::from([(left, 1)]));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use regex_syntax::{
 use skein_proto::otlp::trace::v1::ResourceSpans;
 use twox_hash::XxHash64;
 
-use super::Redaction;
+use super::{Redaction, detectors::Detector};
 
 /// The shape of a pattern that is not known.
 const EVERYTHING: &str = "(?s-u:.+)";
@@ -42,6 +42,8 @@ pub struct MaskRule {
     pub attributes: Vec<String>,
     /// The pattern of an open mask, or the shape of a finished one.
     pub pattern: Option<String>,
+    /// They name no secret, so a finished mask keeps them.
+    pub detectors: Vec<Detector>,
     /// The hashes of the matches that stay, ascending. None if the pattern matches only secrets.
     pub look_alikes: Option<Vec<u64>>,
 }
@@ -56,7 +58,8 @@ impl fmt::Debug for MaskRule {
 impl MaskRule {
     /// Compiles the rule. Without a usable pattern, it masks its attributes whole, or else all texts.
     pub fn redaction(&self) -> Redaction {
-        match Redaction::new(&self.attributes, self.pattern.as_deref()) {
+        match Redaction::with_detectors(&self.attributes, self.pattern.as_deref(), &self.detectors)
+        {
             Ok(redaction) => {
                 let look_alikes = self.look_alikes.clone().map(LookAlikes::Known);
                 Redaction { look_alikes, ..redaction }
@@ -138,6 +141,12 @@ impl ShapeSurvey {
         });
         rule.pattern = Some(shape);
         Self { rule, recorder }
+    }
+
+    /// Adds the detectors of a mask that has no pattern.
+    pub fn with_detectors(mut self, detectors: &[Detector]) -> Self {
+        self.rule.detectors = detectors.to_vec();
+        self
     }
 
     /// Records the look-alikes in spans that are masked.

@@ -19,7 +19,7 @@ use object_store::ObjectStore;
 use skein_base::{error::Result, tenant::TenantId};
 use skein_catalog::{
     Catalog,
-    deletions::{self, Action, Deletion},
+    deletions::{self, Deletion},
     lookback::holders_of_hashes,
     manifest::{IndexSegment, Manifest},
     ranges::Ranges,
@@ -48,6 +48,7 @@ pub(super) struct OpenDeletion {
     pub(super) times: Ranges,
     /// None if the traces are deleted.
     pub(super) mask: Option<Redaction>,
+    /// True for a mask with a pattern or with detectors.
     pub(super) has_pattern: bool,
     /// Gets the masked spans during the final search.
     survey: Option<Arc<ShapeSurvey>>,
@@ -94,12 +95,8 @@ impl Deletions {
     fn of(deletions: &[Deletion], survey: Option<&Arc<ShapeSurvey>>) -> Result<Arc<Self>> {
         let mut all = Vec::new();
         for Deletion { id, action, traces, times, .. } in deletions {
-            let (mask, has_pattern) = match action {
-                Action::Delete => (None, false),
-                Action::Mask { attributes, pattern } => {
-                    (Some(Redaction::new(attributes, pattern.as_deref())?), pattern.is_some())
-                }
-            };
+            let mask = action.redaction()?;
+            let has_pattern = mask.as_ref().is_some_and(Redaction::searches);
             let (traces, times) = (traces.clone(), times.clone());
             all.push(OpenDeletion {
                 id: *id,

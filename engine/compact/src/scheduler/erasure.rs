@@ -32,7 +32,7 @@ use skein_catalog::{
     lookback::holders_of_hashes,
     meta::read_any_meta,
     migration::tenant_index::delete_old_indexes,
-    redaction::{MaskRule, Redaction, ShapeSurvey},
+    redaction::{MaskRule, ShapeSurvey},
     segment::trace_hash,
     tombstones::{self, Tombstones},
 };
@@ -454,11 +454,11 @@ impl Erasure {
             // The next reconciliation shows whether they are gone.
             return Ok(None);
         }
-        let mut mask = None;
+        let mask = self.deletion.action.redaction()?;
         let mut survey = None;
-        if let Action::Mask { attributes, pattern } = &self.deletion.action {
-            mask = Some(Redaction::new(attributes, pattern.as_deref())?);
-            survey = Some(Arc::new(ShapeSurvey::new(attributes, pattern.as_deref())));
+        if let Action::Mask { attributes, pattern, detectors } = &self.deletion.action {
+            let own = ShapeSurvey::new(attributes, pattern.as_deref()).with_detectors(detectors);
+            survey = Some(Arc::new(own));
         }
         let found = match &view.manifest {
             Some(manifest) => {

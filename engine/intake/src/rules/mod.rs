@@ -9,11 +9,9 @@
 //! | `filter` | finds the rules whose filters match each span |
 //! | `rewriter` | walks an encoded request, and decides what changes |
 //! | `edits` | collects these changes, and copies the request once |
-//! | `detectors` | the built-in patterns |
 //! | `hash` | the keyed hash |
 //! | `example` | describes a change for people |
 
-mod detectors;
 mod edits;
 mod example;
 mod filter;
@@ -29,7 +27,6 @@ use skein_base::error::{Error, Result};
 use skein_spans::otlp::{decode::DecodeError, wire::WireError};
 
 pub use self::{
-    detectors::Detector,
     example::Example,
     rule::{Action, Definition, Rule},
 };
@@ -63,6 +60,8 @@ pub struct Outcome {
     pub counts: Vec<Counts>,
     /// The first changes, if they were asked for.
     pub examples: Vec<Example>,
+    /// In a [trial](Rules::trial), the trace id of each span that was dropped or changed.
+    pub traces: Vec<[u8; 16]>,
 }
 
 impl Rules {
@@ -112,6 +111,12 @@ impl Rules {
     pub fn apply(&self, request: &[u8], examples_max: usize) -> Result<Outcome, DecodeError> {
         let matches = Matching::new(self).of_spans(request)?;
         Ok(Rewriter::new(self, matches, examples_max).request(request)?)
+    }
+
+    /// Works like [`apply`](Self::apply), and also lists the traces of the spans that change.
+    pub fn trial(&self, request: &[u8], examples_max: usize) -> Result<Outcome, DecodeError> {
+        let matches = Matching::new(self).of_spans(request)?;
+        Ok(Rewriter::new(self, matches, examples_max).listing_traces().request(request)?)
     }
 
     /// Works like [`apply`](Self::apply) for [encoded](skein_spans::logs::LogRecords::encode) log

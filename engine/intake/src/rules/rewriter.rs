@@ -7,7 +7,10 @@
 use std::{cell::Cell, ops::Range};
 
 use hashbrown::HashMap;
-use skein_catalog::redaction::redact;
+use skein_catalog::redaction::{
+    detectors::{Clues, NUMBER_MIN, names_secret},
+    redact,
+};
 use skein_spans::{
     logs,
     otlp::wire::{AnyValue, Field, KeyValue, NESTING_MAX, WireError, usual_attribute},
@@ -17,7 +20,6 @@ use skein_spans::{
 
 use super::{
     Action, Counts, Example, Outcome, Rule, RuleSet, Rules,
-    detectors::{Clues, NUMBER_MIN, names_secret},
     edits::{Edits, Entry, entries},
     example::bytes_in,
     filter::Matches,
@@ -156,8 +158,10 @@ pub(super) struct Rewriter<'a> {
     /// The rules that have changed the current span, or the resource and scope.
     changed: RuleSet,
     counts: Vec<Counts>,
-    /// For each span of the current variant, the rules that have changed it, its scope or its resource.
-    changed_in_variant: Vec<RuleSet>,
+    /// Each span of the current variant, with the rules that have changed it, its scope or its resource.
+    changed_in_variant: Vec<(&'a [u8], RuleSet)>,
+    /// The trace of each dropped or changed span, if they are listed.
+    traces: Option<Vec<[u8; 16]>>,
     path: MapPath,
     /// The current span, and the name of the current field with its attribute key.
     span: &'a [u8],
@@ -190,12 +194,17 @@ impl<'a> Rewriter<'a> {
             changed: 0,
             counts: vec![Counts::default(); rules.0.len()],
             changed_in_variant: Vec::new(),
+            traces: None,
             path: MapPath { scope: Scope::Span, rules: 0, text: Vec::new(), starts: Vec::new() },
             span: &[],
             field: ("", &[]),
             examples: Vec::new(),
             examples_max,
         }
+    }
+
+    pub(super) fn listing_traces(self) -> Self {
+        Self { traces: Some(Vec::new()), ..self }
     }
 
     pub(super) fn request(mut self, request: &'a [u8]) -> Result<Outcome, WireError> {
@@ -208,7 +217,8 @@ impl<'a> Rewriter<'a> {
             }
         }
         let request = self.edits.applied_to(request);
-        Ok(Outcome { request, counts: self.counts, examples: self.examples })
+        let traces = self.traces.unwrap_or_default();
+        Ok(Outcome { request, counts: self.counts, examples: self.examples, traces })
     }
 
     /// Applies the rules that name keys to the maps in the body and the attributes of a `LogRecord`.
@@ -228,7 +238,7 @@ impl<'a> Rewriter<'a> {
             }
         }
         let request = self.edits.applied_to(record);
-        Ok(Outcome { request, counts: self.counts, examples: self.examples })
+        Ok(Outcome { request, counts: self.counts, ..Outcome::default() })
     }
 
     /// Spans share their resource. If a rule changes it for only some of them, these get a copy.
@@ -340,8 +350,11 @@ impl<'a> Rewriter<'a> {
     ) -> Walked {
         self.next_span = spans.start;
         self.parent(entry, Message::ResourceSpans, spans, variant, counts_drops)?;
-        for rule in self.changed_in_variant.drain(..).flat_map(members) {
-            self.counts[rule].spans += 1;
+        for (span, rules) in self.changed_in_variant.drain(..).filter(|(_, rules)| *rules != 0) {
+            members(rules).for_each(|rule| self.counts[rule].spans += 1);
+            if let Some(traces) = &mut self.traces {
+                traces.push(trace_of(span));
+            }
         }
         Ok(())
     }
@@ -379,7 +392,7 @@ impl<'a> Rewriter<'a> {
             }
         }
         self.edits.close(mark, entry, content);
-        self.changed_in_variant[first_span..].iter_mut().for_each(|own| *own |= changed);
+        self.changed_in_variant[first_span..].iter_mut().for_each(|(_, own)| *own |= changed);
         Ok(())
     }
 
@@ -405,6 +418,9 @@ impl<'a> Rewriter<'a> {
         };
         if counts_drop {
             self.counts[dropping].spans += 1;
+            if let Some(traces) = &mut self.traces {
+                traces.push(trace_of(span));
+            }
             if self.wants_example() {
                 self.field = ("span", &[]);
                 self.add_example(bytes_in(span, 5), None);
@@ -423,7 +439,7 @@ impl<'a> Rewriter<'a> {
         if rules != 0 {
             self.message(entry, Message::Span, rules)?;
         }
-        self.changed_in_variant.push(self.changed);
+        self.changed_in_variant.push((self.span, self.changed));
         Ok(())
     }
 
@@ -737,6 +753,10 @@ impl<'a> Rewriter<'a> {
         let field = format!("{}{}", self.field.0, utf8(self.key()));
         self.examples.push(Example::new(self.span, field, before, after));
     }
+}
+
+fn trace_of(span: &[u8]) -> [u8; 16] {
+    bytes_in(span, 1).try_into().unwrap_or_default()
 }
 
 /// Returns true unless `value` is a common scalar. It is None if it has an unusual form.

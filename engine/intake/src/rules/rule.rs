@@ -8,15 +8,14 @@ use skein_base::{
     error::{Error, Result},
     pattern,
 };
-use skein_catalog::redaction::stored_pattern;
+use skein_catalog::redaction::{
+    detectors::{Clues, Detector},
+    stored_pattern,
+};
 use skein_eval::matcher::Matcher;
 use skein_store::Secret;
 
-use super::{
-    detectors::{Clues, Detector},
-    filter::Filter,
-    hash::HashKey,
-};
+use super::{filter::Filter, hash::HashKey};
 use crate::Scope;
 
 /// The name of a rule is a label of metrics.

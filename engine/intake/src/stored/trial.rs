@@ -3,7 +3,7 @@
 //! The saving is measured: the sample is encoded as a block before and after the rules. The structures of the
 //! catalog are not built, and shrink like the numbers that they grow with.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use futures::{FutureExt, future::BoxFuture};
 use hashbrown::HashSet;
@@ -44,13 +44,14 @@ const TRIAL_KEY: &str = "a key that is only for trials";
 /// What a rule, or a list of rules, would change.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Effect {
-    /// The spans that are dropped or changed. Zero for a list, whose rules may change the same spans.
+    /// The spans that are dropped or changed.
     pub spans: f64,
     /// The values that are dropped, hashed or redacted.
     pub values: f64,
     /// The spans that stay, while their parent is dropped.
     pub orphans: f64,
-    /// The bytes that the store would not have. Negative if the result is larger.
+    /// The bytes that the store would not have. Negative if the result is larger, as when children must store the
+    /// id of a dropped parent.
     pub saved_bytes: f64,
     /// The first changes.
     pub examples: Vec<Example>,
@@ -120,6 +121,30 @@ pub fn trial(
     .boxed()
 }
 
+/// Runs `rules` over all spans, and returns the ids of the traces that they change, in hexadecimal and ascending.
+/// Errors: those of the sources, `Exhausted`.
+pub fn matching_traces(reading: Reading, rules: Rules) -> BoxFuture<'static, Result<Vec<String>>> {
+    /// The memory of an id in the set, and then as a text.
+    const ID_BYTES: usize = 96;
+    async move {
+        let population = Population::of(&reading).await?;
+        let sample = Sample::of(&population, u64::MAX, u64::MAX);
+        let footprint = Footprint::default();
+        let mut traces: BTreeSet<[u8; 16]> = BTreeSet::new();
+        for pick in &sample.picks {
+            let slice = pick.read(&population, &footprint).await?;
+            let known = traces.len();
+            for request in &slice.requests {
+                stop::check()?;
+                traces.extend(rules.trial(request, 0).map_err(corrupt)?.traces);
+            }
+            reading.memory.grow((traces.len() - known) * ID_BYTES)?;
+        }
+        Ok(traces.into_iter().map(hex::encode).collect())
+    }
+    .boxed()
+}
+
 impl Trial {
     fn add(&mut self, slice: &Slice, rules: &Rules) -> Result<()> {
         self.read_spans += slice.spans as u64;
@@ -144,7 +169,7 @@ impl Trial {
         }
         let together = if changing.len() > 1 { original.effect_of(rules)? } else { changing.pop() };
         if let Some(effect) = together {
-            self.together.add(&Effect { spans: 0.0, examples: Vec::new(), ..effect });
+            self.together.add(&Effect { examples: Vec::new(), ..effect });
         }
         Ok(())
     }
@@ -180,9 +205,9 @@ impl Original<'_> {
         for request in requests {
             stop::check()?;
             let room = EXAMPLES_MAX.saturating_sub(effect.examples.len());
-            let outcome = rules.apply(request, room).map_err(corrupt)?;
+            let outcome = rules.trial(request, room).map_err(corrupt)?;
+            effect.spans += weight * outcome.traces.len() as f64;
             for (rule, counts) in rules.iter().zip(&outcome.counts) {
-                effect.spans += weight * counts.spans as f64;
                 effect.values += weight * counts.values as f64;
                 drops_spans |= rule.action() == Action::DropSpan && counts.spans > 0;
             }

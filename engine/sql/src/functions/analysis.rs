@@ -45,6 +45,11 @@ impl AnalysisFunction {
     pub(crate) fn try_rules(sources: Arc<SourceSet>) -> Self {
         Self { question: intake::try_rules, sources, partitions: 1 }
     }
+
+    /// Creates `rule_matches()`.
+    pub(crate) fn rule_matches(sources: Arc<SourceSet>) -> Self {
+        Self { question: intake::rule_matches, sources, partitions: 1 }
+    }
 }
 
 impl TableFunctionImpl for AnalysisFunction {

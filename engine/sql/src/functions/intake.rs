@@ -1,4 +1,5 @@
-//! The arguments of `usage('grouping' [, start, end [, spans]])` and `try_rules('rules' [, start, end [, spans]])`.
+//! The arguments of `usage('grouping' [, start, end [, spans]])`, `try_rules('rules' [, start, end [, spans]])`
+//! and `rule_matches('rules' [, start, end])`.
 
 use datafusion::{
     catalog::TableFunctionArgs,
@@ -30,6 +31,15 @@ pub(super) fn try_rules(args: &TableFunctionArgs<'_, '_>) -> Result<Question> {
         rules: parse_rules(&arguments::text(NAME, "the rules", &given[0])?)?,
         window: window(NAME, &given)?,
         spans: spans(NAME, &given)?.unwrap_or(SAMPLE_SPANS),
+    })
+}
+
+pub(super) fn rule_matches(args: &TableFunctionArgs<'_, '_>) -> Result<Question> {
+    const NAME: &str = "rule_matches";
+    let given = arguments::constants(NAME, args, 1, 3)?;
+    Ok(Question::Matches {
+        rules: parse_rules(&arguments::text(NAME, "the rules", &given[0])?)?,
+        window: window(NAME, &given)?,
     })
 }
 

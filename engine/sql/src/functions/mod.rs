@@ -28,7 +28,7 @@ pub(super) use self::{
 use super::{columns::SqlColumn, session::SessionParts, table::exact_spans_max};
 
 /// The names of the table functions.
-pub(crate) const TABLE_FUNCTIONS: [&str; 11] = [
+pub(crate) const TABLE_FUNCTIONS: [&str; 12] = [
     "traceql",
     "traceql_metrics",
     "trace",
@@ -40,6 +40,7 @@ pub(crate) const TABLE_FUNCTIONS: [&str; 11] = [
     "differences",
     "usage",
     "try_rules",
+    "rule_matches",
 ];
 
 /// Returns `percentile_sketch()`.
@@ -78,6 +79,7 @@ pub(crate) fn register(
     add("differences", Arc::new(analysis::AnalysisFunction::differences(sources(), partitions)));
     add("usage", Arc::new(analysis::AnalysisFunction::usage(sources())));
     add("try_rules", Arc::new(analysis::AnalysisFunction::try_rules(sources())));
+    add("rule_matches", Arc::new(analysis::AnalysisFunction::rule_matches(sources())));
     add("trace", Arc::new(trace::TraceFunction::new(sources(), spans.clone())));
     add("critical_path", Arc::new(traces::TracesFunction::critical_path(sources(), spans.clone())));
     add("span_tree", Arc::new(traces::TracesFunction::span_tree(sources())));

@@ -15,7 +15,7 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 16] = [
+const FUNCTIONS: [Described; 17] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -133,6 +133,14 @@ const FUNCTIONS: [Described; 16] = [
         description: "What a YAML list of ingestion rules would match and save in the stored spans: a row \
              for each rule, and one for all together.",
         example: "SELECT rule, matched_spans, saved_bytes FROM try_rules('[{ name: mail, action: redact, detector: email }]')",
+    },
+    Described {
+        name: "rule_matches",
+        kind: "table",
+        arguments: "rules [, start, end]",
+        description: "The ids of the stored traces that a YAML list of ingestion rules would change. It \
+             reads every span.",
+        example: "SELECT trace_id FROM rule_matches('[{ name: mail, action: redact, detector: email }]')",
     },
     Described {
         name: "usage",

@@ -29,7 +29,11 @@ fn secret(trace: u128) -> String {
 }
 
 fn mask() -> Action {
-    Action::Mask { attributes: Vec::new(), pattern: Some("leak[0-9a-f]+z".into()) }
+    Action::Mask {
+        attributes: Vec::new(),
+        pattern: Some("leak[0-9a-f]+z".into()),
+        detectors: Vec::new(),
+    }
 }
 
 /// Returns a span with the secret of its trace in every text, and in a key if `in_key`.
@@ -312,7 +316,8 @@ fn with_secret_url(sent: Sent) -> ResourceSpans {
 
 #[tokio::test]
 async fn a_value_goes_although_an_older_trace_with_it_was_downsampled_away() {
-    let of_url = Action::Mask { attributes: vec!["url".into()], pattern: None };
+    let of_url =
+        Action::Mask { attributes: vec!["url".into()], pattern: None, detectors: Vec::new() };
     for action in [Action::Delete, of_url, mask()] {
         for is_patched in [false, true] {
             let mut world = Jobs::new().await;

@@ -1,5 +1,5 @@
-//! The built-in patterns. They are functions, because a regular expression can check neither a checksum
-//! nor what surrounds its match.
+//! The built-in patterns of ingestion rules and masks. They are functions, because a regular expression can
+//! check neither a checksum nor what surrounds its match.
 
 mod bearer_token;
 mod card_data;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use self::decoded::Decoded;
 
 /// No detector finds anything in a smaller number.
-pub(super) const NUMBER_MIN: u64 = 10_u64.pow(card_number::DIGITS_MIN as u32 - 1);
+pub const NUMBER_MIN: u64 = 10_u64.pow(card_number::DIGITS_MIN as u32 - 1);
 
 /// A built-in pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,8 +30,17 @@ pub enum Detector {
 }
 
 impl Detector {
+    /// Returns its name in rules and requests.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Email => "email",
+            Self::CardNumber => "card_number",
+            Self::BearerToken => "bearer_token",
+        }
+    }
+
     /// Appends the positions of the secrets in `text`, which belongs to the attribute `key`.
-    pub(super) fn find(self, text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
+    pub fn find(self, text: &[u8], key: &[u8], out: &mut Vec<Range<usize>>) {
         // Search the text as written too: in `LIKE '%4111111111111111'`, `%41` is not a URL escape.
         self.find_as_written(text, key, out);
         let may_be_encoded = match self {
@@ -58,7 +67,7 @@ impl Detector {
 
     /// Returns false if neither `text` nor a string that it encodes as JSON has a secret.
     #[inline]
-    pub(super) fn may_find(self, text: &[u8], key: &[u8], clues: Clues) -> bool {
+    pub fn may_find(self, text: &[u8], key: &[u8], clues: Clues) -> bool {
         let is_possible = clues.point_to(self) || (self == Self::BearerToken && names_secret(key));
         if !is_possible {
             return false;
@@ -71,7 +80,7 @@ impl Detector {
 
 /// Returns true if a detector takes any value of the attribute `key` for a secret, whatever its [`Clues`].
 #[inline]
-pub(super) fn names_secret(key: &[u8]) -> bool {
+pub fn names_secret(key: &[u8]) -> bool {
     bearer_token::ends_with_name(key)
 }
 
@@ -110,15 +119,16 @@ const CLASSES: [u8; 256] = {
 };
 
 /// The kinds of characters in a text. One pass finds them, and they rule out most texts for all detectors.
-#[derive(Clone, Copy)]
-pub(super) struct Clues {
+#[derive(Debug, Clone, Copy)]
+pub struct Clues {
     classes: u8,
     digits: usize,
 }
 
 impl Clues {
+    /// Reads `text` once.
     #[inline]
-    pub(super) fn of(text: &[u8]) -> Self {
+    pub fn of(text: &[u8]) -> Self {
         let mut clues = Self { classes: 0, digits: 0 };
         for &byte in text {
             let class = CLASSES[usize::from(byte)];
@@ -130,7 +140,7 @@ impl Clues {
 
     /// Returns true if no detector finds anything in the text.
     #[inline]
-    pub(super) fn are_none(self) -> bool {
+    pub fn are_none(self) -> bool {
         let all = [Detector::Email, Detector::CardNumber, Detector::BearerToken];
         !all.into_iter().any(|detector| self.point_to(detector))
     }

@@ -5,9 +5,9 @@ use std::{ops::Range, sync::LazyLock};
 
 use regex::bytes::Regex;
 use skein_base::pattern;
-use skein_catalog::redaction::REDACTED;
 
 use super::{leading, strip_ending, trailing};
+use crate::redaction::REDACTED;
 
 const SCHEME: &[u8] = b"bearer";
 /// A longer run of letters is not a word of a message.
