@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 use serde::Deserialize;
 use skein_base::error::Result;
 use skein_intake::stored::usage::{Grouping, SPANS_DEFAULT};
+use skein_traceql::{AttributeScope, FieldRef};
 
 use super::{
     row_output::RowOutputArguments,
@@ -71,7 +72,7 @@ pub async fn run(arguments: Arguments) -> Result<ExitCode> {
         let rows: Vec<Row> = sql::records(&api, &statement).await?;
         let mut text = table_of(&rows, &grouping, screen, screen.rows(arguments.limit, SHOWN_MAX));
         text += &missing_attribute_hint(&rows, &grouping, &server);
-        text += &notes(&rows, arguments.spans, &server);
+        text += &notes(&rows, &grouping, arguments.spans, &server);
         out.write(text.as_bytes())?;
     } else {
         let rows = sql::rows(&api, &statement, format).await?;
@@ -130,7 +131,7 @@ fn missing_attribute_hint(rows: &[Row], grouping: &Grouping, server: &str) -> St
 }
 
 /// `server` has the options that name the server.
-fn notes(rows: &[Row], sample_spans: u64, server: &str) -> String {
+fn notes(rows: &[Row], grouping: &Grouping, sample_spans: u64, server: &str) -> String {
     let Some(first) = rows.first() else { return String::new() };
     let mut text =
         "\nStored bytes include indexes and the catalog. Their division is an estimate".to_owned();
@@ -142,9 +143,18 @@ fn notes(rows: &[Row], sample_spans: u64, server: &str) -> String {
         let live = table::count(first.live_spans, "span");
         text += &format!("Not flushed yet, and so without stored bytes: {live}.\n");
     }
-    if let Some(rule) = rows.iter().find_map(|row| row.rule.as_deref()) {
+    let program = shell::program();
+    let mut with_values = rows.iter().filter(|row| row.value.is_some());
+    // Nobody drops a whole service or team, so the next step is to see what it sends.
+    if matches!(
+        grouping,
+        Grouping::Values(FieldRef::Attribute { scope: AttributeScope::Resource, .. })
+    ) {
+        text += &format!(
+            "To see what could be dropped:\n  {program} usage --by name{server}\n  {program} usage --by attribute{server}\n"
+        );
+    } else if let Some(rule) = with_values.find_map(|row| row.rule.as_deref()) {
         let rule = shell::word(&table::clean(rule));
-        let program = shell::program();
         text += &format!(
             "To see what dropping a row would save:\n  {program} intake try --rule {rule}{server}\n"
         );

@@ -23,6 +23,7 @@
 //! | [`split`] | the traces that lie in several sources: their parts, merges and duplicates |
 //! | [`shards`] | assigning sources to workers |
 //! | [`read`] | reading columns into reserved memory |
+//! | [`row_sizes`] | the sizes of rows with large values |
 //! | [`stats`] | the counters of a query |
 //! | [`changes`] | which spans a tail has looked at |
 
@@ -38,6 +39,7 @@ pub mod outline;
 pub mod probes;
 pub mod read;
 pub mod remote;
+pub mod row_sizes;
 pub mod scan_plan;
 pub mod set;
 pub mod shards;

@@ -236,3 +236,37 @@ fn usage_and_trials_count_each_span_of_a_time_range_in_every_state() {
     let table = printed(&skein(client, "shop", &["usage", "--by", "attribute"]), 0);
     assert!(table.contains("span.debug.payload") && table.contains("Not flushed yet"), "{table}");
 }
+
+#[test]
+fn a_small_sample_has_the_few_spans_with_many_bytes() {
+    let mut random = Random::new(seed("a_small_sample_has_the_few_spans"));
+    let server = Server::start(nothing_is_cut());
+    let client = server.client();
+    let dumps = (0..4).map(|_| {
+        let trace = (u128::from(random.bits()) << 64 | 1).to_be_bytes();
+        let dump: String = (0..24_000).map(|_| char::from(b'0' + random.below(64) as u8)).collect();
+        let attributes = vec![attribute("dump", text(&dump))];
+        Span { attributes, ..otlp::span(trace, 1, 0, "nightly", START, 9) }
+    });
+    let batch = otlp::request("batch", dumps.collect());
+    send(client, "alone", &batch);
+    send(client, "shop", &batch);
+    send(client, "shop", &traffic(&mut random, 0..1_200));
+    client.run_indexing();
+    let alone = stored_bytes(&server, "alone") as f64;
+    for (grouping, value) in [("service", "batch"), ("attribute", "span.dump")] {
+        let rows =
+            sql(client, "shop", &format!("SELECT * FROM usage('{grouping}', NULL, NULL, 200)"));
+        let row = rows.iter().find(|row| row["value"] == value).expect(value);
+        assert_eq!((&row["sampled"], &row["spans"]), (&json!(true), &json!(4)), "{row}");
+        let ratio = row["stored_bytes"].as_f64().unwrap() / alone;
+        assert!((0.75..1.25).contains(&ratio), "{alone} alone, but {row}");
+    }
+
+    let rows = sql(client, "shop", "SELECT rule FROM usage('resource.team') WHERE value IS NULL");
+    let rule = rows[0]["rule"].as_str().unwrap().replace('\'', "''");
+    let trial = sql(client, "shop", &format!("SELECT * FROM try_rules('[{rule}]')"));
+    assert_eq!(trial[0]["matched_spans"], 4, "{rule} drops the spans without a team");
+    let table = printed(&skein(client, "shop", &["usage", "--by", "resource.team"]), 0);
+    assert!(table.contains("usage --by name") && !table.contains("drop_span"), "{table}");
+}

@@ -91,7 +91,7 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
   if (rows.length === 0) return <p class="notice quiet">{when}: no spans in this time range.</p>;
   const [totals] = rows;
   const nameOf = (row: Row) => String(row.value ?? (by === "attribute" ? "(ids, times and names)" : "(none)"));
-  const dropped = rows.find((row) => row.rule !== null && row.value === drop);
+  const dropped = rows.find((row) => row.rule !== null && row.value !== "" && nameOf(row) === drop);
   const columns: Column<Row>[] = [
     { key: "value", name: heading, value: nameOf, cell: nameOf, tone: (row) => (row.value === null ? "quiet" : "") },
     figure("spans", "Spans", count, "minor"),
@@ -112,12 +112,12 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
       key: "rule",
       name: "Rule",
       cell: (row) =>
-        row.rule && row.value ? (
+        row.rule && row.value !== "" ? (
           <button
             class="link"
             type="button"
-            aria-label={`Drop ${row.value}…`}
-            onClick={() => adjust({ drop: String(row.value) })}
+            aria-label={`Drop ${nameOf(row)}…`}
+            onClick={() => adjust({ drop: nameOf(row) })}
           >
             Drop…
           </button>

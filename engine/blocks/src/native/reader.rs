@@ -507,10 +507,28 @@ impl BlockReader {
         })
     }
 
-    /// Returns the part of [`column_size`](Self::column_size) that lies in the heap, at the heap's average
+    /// Returns the bytes of a column in row group `group`, without those in the heap.
+    pub fn chunk_bytes(&self, group: usize, column: Column, events: &[EventColumn]) -> u64 {
+        let chunks = self.footer.chunks(group);
+        self.leaves_of(&[column], events).into_iter().map(|leaf| chunks[leaf].bytes).sum()
+    }
+
+    /// Returns the bytes that a column of row group `group` has added to the heap, at the heap's average
     /// compression.
-    pub fn column_heap_bytes(&self, column: Column, events: &[EventColumn]) -> u64 {
-        self.heap_bytes_of_leaves(&self.leaves_of(&[column], events))
+    pub fn chunk_heap_bytes(&self, group: usize, column: Column, events: &[EventColumn]) -> u64 {
+        self.added_heap_bytes(group, self.leaves_of(&[column], events).into_iter())
+    }
+
+    /// Returns the bytes of all columns of row group `group`, with those that it has added to the heap.
+    pub fn group_bytes(&self, group: usize) -> u64 {
+        let chunks = self.footer.chunks(group);
+        let own: u64 = chunks.iter().map(|chunk| chunk.bytes).sum();
+        own + self.added_heap_bytes(group, 0..chunks.len())
+    }
+
+    fn added_heap_bytes(&self, group: usize, leaves: impl Iterator<Item = usize>) -> u64 {
+        let heap = &self.index.heap;
+        heap.compressed(leaves.map(|leaf| heap.use_of(group, leaf).added_bytes).sum())
     }
 
     fn heap_bytes_of_leaves(&self, leaves: &[usize]) -> u64 {

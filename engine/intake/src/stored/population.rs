@@ -1,10 +1,12 @@
-//! The row groups that have traces of a time range. Only blocks at the ends of the range are opened for this.
+//! The row groups that have traces of a time range. Only the blocks at the ends of the range are opened for
+//! this, and a bounded number of those whose row groups may differ in size.
 //!
 //! Split traces are not merged. A span that is stored twice takes its bytes twice, so it counts twice.
 
 use std::{ops::Range, sync::Arc};
 
 use skein_base::{error::Result, stop, time::Window};
+use skein_blocks::open_block::OpenBlock;
 use skein_catalog::BlockMeta;
 use skein_source::{
     SourceRef,
@@ -18,6 +20,8 @@ use super::Reading;
 
 /// The most blocks that are open at the same time.
 const BLOCKS_AT_ONCE: usize = 16;
+/// The most blocks that are opened only for the sizes of their row groups.
+const MEASURED_BLOCKS_MAX: usize = 64;
 
 /// A source, by its position among the open ones or among the indexed blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,8 +89,8 @@ impl<'a> Population<'a> {
             let opened = all.open(Place::Open(at)).await?;
             all.add_opened(Place::Open(at), &opened).await?;
         }
-        let at_ends = all.add_inner_blocks();
-        for some in at_ends.chunks(BLOCKS_AT_ONCE) {
+        let to_open = all.add_inner_blocks();
+        for some in to_open.chunks(BLOCKS_AT_ONCE) {
             let blocks: Vec<ChosenBlock> = some.iter().map(|&at| all.indexed[at].clone()).collect();
             let set = all.sources.scan_batch(blocks, u64::MAX).await?;
             for (at, &number) in some.iter().enumerate() {
@@ -145,18 +149,21 @@ impl<'a> Population<'a> {
         Ok(traces)
     }
 
-    /// Adds the indexed blocks that lie wholly in the time range, and returns those that cross its ends.
+    /// Adds the indexed blocks that need not be opened, and returns the others.
     fn add_inner_blocks(&mut self) -> Vec<usize> {
         let wanted = starts_of(self.reading.window);
-        let mut at_ends = Vec::new();
+        let mut to_open = Vec::new();
+        let mut measured = 0;
         for at in 0..self.indexed.len() {
             let meta = self.indexed[at].meta().clone();
             let times = meta.min_start_unix_nano..meta.max_end_unix_nano.saturating_add(1);
             if times.start >= wanted.end || times.end <= wanted.start {
                 continue;
             }
-            if times.start < wanted.start || times.end > wanted.end {
-                at_ends.push(at);
+            let is_measured = meta.row_groups > 1 && measured < MEASURED_BLOCKS_MAX;
+            if is_measured || times.start < wanted.start || times.end > wanted.end {
+                measured += usize::from(is_measured);
+                to_open.push(at);
                 continue;
             }
             let groups = f64::from(meta.row_groups);
@@ -172,14 +179,13 @@ impl<'a> Population<'a> {
             self.blocks.push(Block { meta, serial: self.serial_of(place), data_bytes });
             self.add_times(times);
         }
-        at_ends
+        to_open
     }
 
     async fn add_opened(&mut self, place: Place, opened: &Opened) -> Result<()> {
         let wanted = starts_of(self.reading.window);
         let groups = opened.source.row_groups();
-        let all_rows: f64 = groups.iter().map(|group| f64::from(group.rows)).sum();
-        let row_bytes = opened.source.data_bytes() as f64 / all_rows.max(1.0);
+        let group_bytes = opened.group_bytes();
         let mut data_bytes = 0.0;
         for (group, facts) in groups.iter().enumerate() {
             let times = facts.trace_start_min..facts.trace_start_max.saturating_add(1);
@@ -194,6 +200,7 @@ impl<'a> Population<'a> {
                 (rows_of(traces.iter()), rows_of(hidden))
             };
             let spans = rows.saturating_sub(hidden) as f64;
+            let row_bytes = group_bytes[group] / f64::from(facts.rows.max(1));
             self.units.push(Unit { place, group, spans, data_bytes: rows as f64 * row_bytes });
             data_bytes += rows as f64 * row_bytes;
             self.add_times(times.start.max(wanted.start)..times.end.min(wanted.end));
@@ -222,6 +229,18 @@ impl Opened {
     async fn in_set(set: Arc<SourceSet>, at: usize) -> Result<Self> {
         let source = set.sources().await?[at].clone();
         Ok(Self { source, set, at })
+    }
+
+    /// Divides the data file among the row groups.
+    fn group_bytes(&self) -> Vec<f64> {
+        let groups = self.source.row_groups();
+        let size = |group: usize| match self.source.block() {
+            Some(OpenBlock::Native(block)) => block.group_bytes(group) as f64,
+            _ => f64::from(groups[group].rows),
+        };
+        let sizes: Vec<f64> = (0..groups.len()).map(size).collect();
+        let scale = self.source.data_bytes() as f64 / sizes.iter().sum::<f64>().max(1.0);
+        sizes.into_iter().map(|size| size * scale).collect()
     }
 
     /// Returns the rows of a row group that queries skip, counted from the start of the source.

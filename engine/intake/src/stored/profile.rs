@@ -42,6 +42,13 @@ pub(super) enum Kind {
     LinkIds,
 }
 
+impl Kind {
+    /// Returns true for the attributes of resources and scopes.
+    pub(super) fn is_shared(self) -> bool {
+        matches!(self, Self::Attribute(Scope::Resource | Scope::Instrumentation))
+    }
+}
+
 /// An attribute key in one scope, or an intrinsic.
 #[derive(Debug)]
 pub(super) struct Field {
@@ -82,8 +89,8 @@ pub(super) struct Entry {
 /// A span, or a distinct resource or scope.
 #[derive(Debug)]
 pub(super) struct Owner {
-    /// The number of spans that have it.
-    pub(super) spans: u32,
+    /// The number of spans that have it, each at its [discount](Profile::discounted).
+    pub(super) weight: f64,
     pub(super) received_bytes: usize,
     /// Its value of the field that [`Profile::of`] was asked for.
     pub(super) label: Option<Value>,
@@ -139,6 +146,22 @@ impl Profile {
         Ok(reader.profile)
     }
 
+    /// Lets the spans of some traces count for less than 1.
+    pub(super) fn discounted(mut self, discounts: &HashMap<[u8; 16], f64>) -> Self {
+        for span in &self.spans {
+            let Some(discount) = discounts.get(&span.trace_id) else { continue };
+            for owner in span.owners {
+                self.owners[owner].weight -= 1.0 - discount;
+            }
+        }
+        self
+    }
+
+    /// Returns what `span` counts for: 1, or its discount.
+    pub(super) fn weight_of(&self, span: &Span) -> f64 {
+        self.owners[span.owners[0]].weight
+    }
+
     /// Measures the compression of all fields, which [`weights`](Self::weights) needs. Errors: `Internal`.
     pub(super) fn measured(mut self) -> Result<Self> {
         let failed = |error: io::Error| Error::internal("compressing a sample").with_source(error);
@@ -189,10 +212,13 @@ impl Profile {
         let bits = PRESENCE_BITS + repeated * (field.entries as f64 / count).log2();
         let is_listed = value.bytes <= LISTED_VALUE_BYTES_MAX && field.kind != Kind::LinkIds;
         let listed = (LISTED_VALUES_MAX / field.distinct as f64).min(1.0);
+        // A resource or scope is stored once, whatever its spans count for.
+        let weight =
+            if field.kind.is_shared() { 1.0 } else { self.owners[entry.owner as usize].weight };
         Weights {
-            data: text + bits / 8.0,
-            postings: if value.is_indexed { 1.0 / count } else { 0.0 },
-            names: if is_listed { listed * text } else { 0.0 },
+            data: weight * (text + bits / 8.0),
+            postings: if value.is_indexed { weight / count } else { 0.0 },
+            names: if is_listed { weight * listed * text } else { 0.0 },
         }
     }
 }
@@ -211,7 +237,7 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn add_owner(&mut self, received_bytes: usize) -> usize {
-        self.profile.owners.push(Owner { spans: 0, received_bytes, label: None });
+        self.profile.owners.push(Owner { weight: 0.0, received_bytes, label: None });
         self.profile.owners.len() - 1
     }
 
@@ -377,7 +403,7 @@ impl Visitor for Reader<'_> {
         let profile = &mut self.profile;
         let owners = [profile.owners.len() - 1, self.resource, self.scope];
         profile.owners[owners[0]].received_bytes = bytes_field_length(span.wire_bytes);
-        owners.iter().for_each(|&owner| profile.owners[owner].spans += 1);
+        owners.iter().for_each(|&owner| profile.owners[owner].weight += 1.0);
         *profile.traces.entry(span.trace_id).or_default() += 1;
         profile.spans.push(Span {
             trace_id: span.trace_id,

@@ -1,6 +1,6 @@
 //! Divides the stored bytes of a slice among its values, spans and traces.
 //!
-//! A block tells the size of each column. The entries of a column share it by their
+//! A block tells the size of each column in a row group. The entries of a column share it by their
 //! [weights](super::profile::Weights), and share the structures of the catalog in the same way. What belongs
 //! to no value, such as ids and times, is divided evenly among the spans or the traces.
 //!
@@ -8,7 +8,7 @@
 //! the weights of their large values.
 
 use hashbrown::HashMap;
-use skein_blocks::open_block::OpenBlock;
+use skein_blocks::{native::reader::BlockReader, open_block::OpenBlock};
 use skein_spans::schema::{Column, NestedScope};
 
 use super::{
@@ -80,7 +80,7 @@ impl<'a> Columns<'a> {
         }
     }
 
-    fn size_in(self, block: &OpenBlock) -> Size {
+    fn size_in(self, block: &BlockReader, group: usize) -> Size {
         let schema = block.schema();
         let columns: Vec<Column> = match self {
             Self::Own(key) => {
@@ -101,10 +101,9 @@ impl<'a> Columns<'a> {
         let events = schema.event_columns();
         let mut size = Size::default();
         for column in columns {
-            size.all += block.column_size(column, &events).bytes as f64;
-            if let OpenBlock::Native(native) = block {
-                size.large += native.column_heap_bytes(column, &events) as f64;
-            }
+            let large = block.chunk_heap_bytes(group, column, &events) as f64;
+            size.all += block.chunk_bytes(group, column, &events) as f64 + large;
+            size.large += large;
         }
         size
     }
@@ -119,8 +118,9 @@ fn is_of_span(column: Column) -> bool {
 impl Shares {
     /// `profile` must be the measured profile of `slice`, which must have spans.
     pub(super) fn of(profile: &Profile, slice: &Slice) -> Self {
-        let spans = profile.spans.len() as f64;
-        let traces = profile.traces.len() as f64;
+        let spans: f64 = profile.spans.iter().map(|span| profile.weight_of(span)).sum();
+        let discount = |id: &[u8; 16]| slice.discounts.get(id).copied().unwrap_or(1.0);
+        let traces: f64 = profile.traces.keys().map(discount).sum();
         let weights: Vec<_> = profile.entries.iter().map(|entry| profile.weights(entry)).collect();
         let mut of_fields = vec![Size::default(); profile.fields.len()];
         for (entry, own) in profile.entries.iter().zip(&weights) {
@@ -167,13 +167,16 @@ fn stored_bytes<'a>(
     estimates: &HashMap<Columns<'a>, Size>,
     slice: &Slice,
 ) -> HashMap<Columns<'a>, f64> {
-    let native = slice.source.block().filter(|block| block.meta().tempo.is_none());
+    let native = match slice.source.block() {
+        Some(OpenBlock::Native(block)) => Some(block),
+        _ => None,
+    };
     let in_columns = estimates.iter().filter(|(columns, _)| **columns != Columns::Shared);
     let mut sizes: HashMap<Columns<'a>, f64> = HashMap::new();
     let mut heap_bytes = 0.0;
     let mut heap_weights: Vec<(Columns<'a>, f64)> = Vec::new();
     for (&columns, estimate) in in_columns {
-        let mut size = native.map_or(*estimate, |block| columns.size_in(block));
+        let mut size = native.map_or(*estimate, |block| columns.size_in(block, slice.group));
         if size.large > 0.0 && estimate.large > 0.0 {
             heap_bytes += size.large;
             heap_weights.push((columns, estimate.large));

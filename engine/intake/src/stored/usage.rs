@@ -128,7 +128,7 @@ pub fn usage(
     async move {
         let population = Population::of(&reading).await?;
         let footprint = Footprint::of(&population).await?;
-        let sample = Sample::of(&population, spans_max, spans_max);
+        let sample = Sample::of(&population, spans_max, spans_max).favouring_large_traces();
         let mut groups = Groups::new();
         for pick in &sample.picks {
             let slice = pick.read(&population, &footprint).await?;
@@ -153,7 +153,9 @@ fn add_slice(groups: &mut Groups, slice: &Slice, grouping: &Grouping) -> Result<
         return Ok(());
     }
     slice.memory.grow(MEMORY_FACTOR * slice.memory.bytes())?;
-    let profile = Profile::of(&slice.requests, grouping.labelled())?.measured()?;
+    let profile = Profile::of(&slice.requests, grouping.labelled())?
+        .discounted(&slice.discounts)
+        .measured()?;
     let shares = Shares::of(&profile, slice);
     match grouping {
         Grouping::Values(_) => add_by_value(groups, &profile, &shares, slice.weight),
@@ -179,12 +181,14 @@ fn add_by_value(groups: &mut Groups, profile: &Profile, shares: &Shares, weight:
         let sums = groups
             .entry(label.map(Value::to_string))
             .or_insert_with(|| Sums { literal: label.and_then(literal), ..Sums::default() });
-        let part = |owner: usize| of_owners[owner] / f64::from(profile.owners[owner].spans);
-        sums.spans += weight;
-        sums.received_bytes += weight * received_bytes(profile, span.owners);
-        sums.stored_bytes += span.owners.into_iter().map(part).sum::<f64>()
+        let part = |owner: usize| of_owners[owner] / profile.owners[owner].weight;
+        let stored_bytes = span.owners.into_iter().map(part).sum::<f64>()
             + shares.per_span
             + shares.per_trace / f64::from(profile.traces[&span.trace_id]);
+        let own = profile.weight_of(span);
+        sums.spans += own * weight;
+        sums.received_bytes += own * weight * received_bytes(profile, span.owners);
+        sums.stored_bytes += own * stored_bytes;
     }
 }
 
@@ -193,11 +197,8 @@ fn add_by_key(groups: &mut Groups, profile: &Profile, shares: &Shares, slice: &S
     let mut last_owners = vec![None; profile.fields.len()];
     for (entry, bytes) in profile.entries.iter().zip(&shares.of_entries) {
         let at = profile.field_of(entry);
-        let spans = slice.weight * f64::from(profile.owners[entry.owner as usize].spans);
-        let is_shared = matches!(
-            profile.fields[at].kind,
-            Kind::Attribute(Scope::Resource | Scope::Instrumentation)
-        );
+        let spans = slice.weight * profile.owners[entry.owner as usize].weight;
+        let is_shared = profile.fields[at].kind.is_shared();
         let sums = &mut of_fields[at];
         if last_owners[at].replace(entry.owner) != Some(entry.owner) {
             sums.spans += spans;
@@ -206,9 +207,12 @@ fn add_by_key(groups: &mut Groups, profile: &Profile, shares: &Shares, slice: &S
         sums.received_bytes += copies * f64::from(entry.received_bytes);
         sums.stored_bytes += bytes;
     }
-    let received = profile.spans.iter().map(|span| received_bytes(profile, span.owners));
+    let received = profile
+        .spans
+        .iter()
+        .map(|span| profile.weight_of(span) * received_bytes(profile, span.owners));
     let mut others = Sums {
-        spans: slice.weight * profile.spans.len() as f64,
+        spans: slice.weight * profile.spans.iter().map(|span| profile.weight_of(span)).sum::<f64>(),
         received_bytes: slice.weight * received.sum::<f64>(),
         stored_bytes: slice.footprint.total(),
         literal: None,
@@ -257,7 +261,10 @@ fn rows(mut groups: Groups, grouping: &Grouping, stored_bytes: u64) -> Vec<Row> 
         running += sums.stored_bytes;
         let until = (running / all.max(f64::MIN_POSITIVE) * stored_bytes as f64).round() as u64;
         rows.push(Row {
-            rule: value.as_deref().and_then(|value| dropping_rule(grouping, value, &sums)),
+            rule: match &value {
+                Some(value) => dropping_rule(grouping, value, sums.literal.as_deref()),
+                None => rule_without_value(grouping),
+            },
             value,
             spans: sums.spans.round() as u64,
             received_bytes: sums.received_bytes.round() as u64,
@@ -269,14 +276,21 @@ fn rows(mut groups: Groups, grouping: &Grouping, stored_bytes: u64) -> Vec<Row> 
     rows
 }
 
-fn dropping_rule(grouping: &Grouping, value: &str, sums: &Sums) -> Option<String> {
+/// Returns the rule that drops the spans without the attribute of `grouping`.
+fn rule_without_value(grouping: &Grouping) -> Option<String> {
+    let Grouping::Values(FieldRef::Attribute { name, .. }) = grouping else { return None };
+    dropping_rule(grouping, &format!("without {name}"), Some("nil"))
+}
+
+/// `value` names the rule, and `literal` is the same as a constant of TraceQL.
+fn dropping_rule(grouping: &Grouping, value: &str, literal: Option<&str>) -> Option<String> {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
     let body = match grouping {
         // A rule would take it for a wildcard, and drop other keys too.
         Grouping::Keys if value.contains('*') => return None,
         Grouping::Keys => format!("action: drop_attributes, attributes: [{}]", quoted(value)),
         Grouping::Values(field) => {
-            let filter = format!("{{ {field} = {} }}", sums.literal.as_ref()?);
+            let filter = format!("{{ {field} = {} }}", literal?);
             format!("action: drop_span, filter: {}", quoted(&filter))
         }
     };
