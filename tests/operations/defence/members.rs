@@ -278,6 +278,9 @@ mod soak {
                 versions.iter().all(|version| page.contains(version))
             });
             until("a query that names the upgrade", PATIENCE, || {
+                // A query skips an ingester without spans of the tenant, and a restarted one gets none until
+                // the ring has it. These spans were sent before, so they do not change the total.
+                send(&fleet.clients("write")[0], "t", 0..20);
                 let reply = wait(client.get("t", "/api/traces/1", &[]));
                 reply.status == 503 && reply.text().contains("different versions of Skein")
             });
