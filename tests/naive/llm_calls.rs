@@ -390,6 +390,45 @@ fn a_failed_request_is_a_call_without_its_model() {
     check_everywhere(&alone, &[("SELECT count(*) FROM llm_calls", &["3"])]);
 }
 
+#[test]
+fn a_requested_model_has_one_name_whichever_its_library_records() {
+    let parameters =
+        |model: &str| ("llm.invocation_parameters", text(&format!(r#"{{"model": "{model}"}}"#)));
+    let answered = |model: &str| ("llm.model_name", text(model));
+    let world = split(vec![
+        with(1, 1, 0, &[parameters("gpt-4o"), answered("gpt-4o-2026-08-06")]),
+        // The library has taken the parameters from the response.
+        with(1, 2, 0, &[parameters("gpt-4o-2026-08-06"), answered("gpt-4o-2026-08-06")]),
+        // The SDK has dropped the parameters.
+        with(1, 3, 0, &[answered("gpt-4o-2026-08-06")]),
+        with(1, 4, 0, &[answered("gpt-4o-mini-2026-08-06")]),
+        with(1, 5, 0, &[answered("gpt-4-0613")]),
+        with(2, 1, 0, &[(MODEL, text("claude-sonnet-4-5"))]),
+        with(2, 2, 0, &[answered("claude-sonnet-4-5-20250929")]),
+        with(2, 3, 0, &[(MODEL, text("claude-sonnet-4-5@20250929"))]),
+        with(3, 1, 0, &[(MODEL, text("vectors-1024"))]),
+        with(3, 2, 0, &[(MODEL, text("模型模型"))]),
+    ]);
+    let groups = [
+        "gpt-4o|3",
+        "gpt-4o-mini|1",
+        "gpt-4|1",
+        "claude-sonnet-4-5|3",
+        "vectors-1024|1",
+        "模型模型|1",
+    ];
+    check_everywhere(
+        &world,
+        &[
+            ("SELECT request_model, count(*) FROM llm_calls GROUP BY 1", &groups),
+            (
+                "SELECT DISTINCT model FROM llm_calls WHERE request_model = 'gpt-4o'",
+                &["gpt-4o-2026-08-06"],
+            ),
+        ],
+    );
+}
+
 /// Returns 400 spans without calls in one trace.
 fn ordinary(trace: u128) -> Vec<Span> {
     (1..=400).map(|id| with(trace, id, 0, &[("http.route", text("/"))])).collect()

@@ -49,6 +49,7 @@ pub enum LlmField {
     CacheWriteTokens,
     ReasoningTokens,
     ResponseId,
+    /// The requested model, without the date of a snapshot.
     RequestModel,
     TotalTokens,
     /// True if the call has succeeded, but its tokens are unknown.
@@ -636,7 +637,10 @@ impl LlmCalls {
             _ => rows.to_vec(),
         };
         let text = |&row: &u32| {
-            let text = attributes.text(row as usize);
+            let text = attributes.text(row as usize).map(|text| match field {
+                LlmField::RequestModel => Arc::from(without_date(&text)),
+                _ => text,
+            });
             // Many calls may repeat one long text of a dictionary or of an ancestor.
             frame.hold(2 * text.as_ref().map_or(0, |text| text.len()))?;
             Ok(text.map_or(Value::Nil, Value::String))
@@ -660,6 +664,22 @@ impl LlmCalls {
         };
         Ok(Arc::new(Float64Array::from_iter(rows.iter().map(cost))))
     }
+}
+
+/// Returns the name of a model without the date at its end. Some libraries record the snapshot that
+/// has answered as the requested model, and a span does not show whether its library does.
+fn without_date(model: &str) -> &str {
+    let before = |pattern: &str| {
+        let (name, end) = model.split_at_checked(model.len().checked_sub(pattern.len())?)?;
+        let fits = |(sign, wanted): (u8, u8)| match wanted {
+            b'#' => sign.is_ascii_digit(),
+            _ => sign == wanted,
+        };
+        (!name.is_empty() && end.bytes().zip(pattern.bytes()).all(fits)).then_some(name)
+    };
+    let dated = ["-20##-##-##", "-20######", "@20######"].into_iter().find_map(before);
+    // In the names of other providers, four digits may be a size or a version.
+    dated.or_else(|| before("-####").filter(|name| name.starts_with("gpt-"))).unwrap_or(model)
 }
 
 /// Returns the spans of which the SDK has dropped attributes. Errors: `Internal` unless the columns
