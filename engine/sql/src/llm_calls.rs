@@ -32,7 +32,7 @@ use super::{
     llm_messages::hash_of,
     llm_prices::{Price, PriceList},
     llm_spans::SpanTexts,
-    llm_usage::{RESPONSES, USAGE_KEY, Usage, count_in, model_in},
+    llm_usage::{RESPONSES, USAGE_KEY, Usage, count_in, model_in, reply_of_step},
 };
 
 /// A property of a call that comes from attributes.
@@ -370,6 +370,8 @@ struct Call {
     is_embedding: bool,
     /// The other spans that record it: those of frameworks above it, and those of other libraries.
     others: Vec<u32>,
+    /// Its parent, if that has the response which the SDK has dropped from its own span.
+    step: Option<u32>,
 }
 
 /// The calls in a frame.
@@ -536,22 +538,70 @@ impl LlmCalls {
             .map(|(&row, _)| row)
             .collect();
         rows.sort_unstable();
+        let mut cut: Vec<u32> = Vec::new();
         let calls = &mut self.calls;
         let mut complete = |row: u32, span: &SpanTexts<'_>| -> Result<()> {
+            if span.attributes.is_empty() && dropped.value(row as usize) {
+                cut.push(row);
+            }
             let reported = span.attributes.iter().find_map(|(_, json)| Usage::of_response(json));
             if let Some((call, reported)) = calls.get_mut(&row).zip(reported) {
-                let own = call.usage;
-                call.usage = Usage::from_fn(|field| own.get(field).or(reported.get(field)));
-                // The attribute may exclude a cache whose count was dropped.
-                call.usage.input = own.input.max(reported.input);
+                call.usage.complete(reported);
             }
             Ok(())
         };
         RESPONSES.visit(frame, &rows, metrics, &mut complete).await?;
+        self.complete_from_steps(frame, &roles.failed, &cut, metrics).await?;
         for (&row, call) in &mut self.calls {
             call.is_failed = roles.failed.value(row as usize);
             call.lacks_counts = !call.is_failed && is_incomplete(row, call.usage);
         }
+        Ok(())
+    }
+
+    /// Looks for the responses of the `cut` calls on their parents. A parent can stand in only for the
+    /// single successful call below it, so no response counts twice.
+    async fn complete_from_steps(
+        &mut self,
+        frame: &mut Frame,
+        failed: &BooleanBuffer,
+        cut: &[u32],
+        metrics: &ScanMetrics,
+    ) -> Result<()> {
+        if cut.is_empty() {
+            return Ok(());
+        }
+        frame.hold(frame.len() * size_of::<u32>())?;
+        let distance = frame.small_ints(Column::ParentDistance)?.values();
+        // For each span: the successful calls among itself and its descendants.
+        let mut successes = vec![0_u32; distance.len()];
+        for (row, &up) in distance.iter().enumerate().rev() {
+            let own = successes[row] + u32::from(self.is_call(row) && !failed.value(row));
+            successes[row] = own;
+            if up > 0 {
+                successes[row - up as usize] += own;
+            }
+        }
+        let mut callers = HashMap::<u32, u32>::new();
+        for &row in cut {
+            let parent = row - distance[row as usize].max(0) as u32;
+            if parent != row && !failed.value(row as usize) && successes[parent as usize] == 1 {
+                callers.insert(parent, row);
+            }
+        }
+        let mut steps: Vec<u32> = callers.keys().copied().collect();
+        steps.sort_unstable();
+        let calls = &mut self.calls;
+        let mut complete = |step: u32, span: &SpanTexts<'_>| -> Result<()> {
+            let reply = span.attributes.iter().find_map(|(_, json)| reply_of_step(json));
+            let call = calls.get_mut(&callers[&step]).filter(|call| !call.is_embedding);
+            if let Some((call, reply)) = call.zip(reply) {
+                call.usage.complete(Usage::of_reply(&reply));
+                call.step = Some(step);
+            }
+            Ok(())
+        };
+        RESPONSES.visit(frame, &steps, metrics, &mut complete).await?;
         Ok(())
     }
 
@@ -603,6 +653,12 @@ impl LlmCalls {
     pub(super) fn holders(&self, row: u32) -> impl Iterator<Item = u32> {
         let call = self.calls.get(&row).filter(|call| !call.is_embedding);
         call.into_iter().flat_map(move |call| [row].into_iter().chain(call.others.iter().copied()))
+    }
+
+    /// Returns the span of the framework's step that has the response of the call in `row`, if the SDK
+    /// has dropped it from the call's own span.
+    pub(super) fn step(&self, row: u32) -> Option<u32> {
+        self.calls.get(&row)?.step
     }
 
     /// Returns `field` of the calls in `rows` as `kind`. Errors: `Internal` if its columns are not

@@ -63,6 +63,19 @@ impl Usage {
         Some(Self::from_fn(|field| count_of(usage, field)))
     }
 
+    /// Reads the usage in a result of [`reply_of_step`].
+    pub(super) fn of_reply(reply: &Value) -> Self {
+        Self::from_fn(|field| count_of(reply.get("usage_metadata")?, field))
+    }
+
+    /// Takes the counts that are unknown from `reported`.
+    pub(super) fn complete(&mut self, reported: Self) {
+        let own = *self;
+        *self = Self::from_fn(|field| own.get(field).or(reported.get(field)));
+        // The attribute may exclude a cache whose count was dropped.
+        self.input = own.input.max(reported.input);
+    }
+
     /// Returns the count `field`.
     pub(super) fn get(self, field: LlmField) -> Option<i64> {
         match field {
@@ -91,6 +104,25 @@ impl Usage {
         let Some(input) = self.input.filter(|_| self.of_cache() > 0) else { return false };
         let sum = input.saturating_add(self.of_cache()).saturating_add(self.output.unwrap_or(0));
         input < self.of_cache() || total == Some(sum)
+    }
+}
+
+/// Returns the message of a model, if it is the only one in the output `json` of a step of LangChain or
+/// LangGraph. An output with several messages may repeat the replies of earlier calls.
+pub(super) fn reply_of_step(json: &str) -> Option<Value> {
+    let output: Value = serde_json::from_str(json).ok()?;
+    let command = only_item(&output)?;
+    let update = command.get("update").unwrap_or(command);
+    let message = only_item(update.get("messages").unwrap_or(update))?;
+    let is_reply = matches!(message.get("type")?.as_str()?, "ai" | "AIMessageChunk");
+    is_reply.then(|| message.get("data").unwrap_or(message).clone())
+}
+
+/// Returns the item of a list that has exactly one. Any other value is its own item.
+fn only_item(value: &Value) -> Option<&Value> {
+    match value.as_array() {
+        Some(items) => items.first().filter(|_| items.len() == 1),
+        None => Some(value),
     }
 }
 

@@ -162,3 +162,91 @@ fn a_sum_in_sql_says_how_many_calls_lack_counts() {
         assert!(!ask(statement).contains("warning"), "{statement}");
     }
 }
+
+/// A step of LangGraph with this history and these new messages, as OpenInference records it.
+fn graph_step(trace: u64, history: &[Value], update: &[Value]) -> Span {
+    let output = json!([{ "graph": null, "update": { "messages": update }, "goto": [] }]);
+    let attributes = [
+        ("openinference.span.kind", "CHAIN".to_owned()),
+        ("session.id", format!("graph-{}", trace / 10)),
+        ("input.value", json!({ "messages": history }).to_string()),
+        ("llm.input_messages.0.message.role", "user".to_owned()),
+        ("llm.input_messages.0.message.content", "Hi".to_owned()),
+        ("output.value", output.to_string()),
+    ];
+    with(trace, 1, "model", &attributes)
+}
+
+/// A call of which the SDK has kept only the model and one old message.
+fn cut_call(trace: u64, id: u64) -> Span {
+    let attributes = [
+        ("openinference.span.kind", "LLM".to_owned()),
+        ("llm.model_name", "small-0601".to_owned()),
+        ("llm.input_messages.1.message.role", "user".to_owned()),
+        ("llm.input_messages.1.message.content", "Hi".to_owned()),
+    ];
+    Span { dropped_attributes_count: 51, ..with(trace, id, "ChatOpenAI", &attributes) }
+}
+
+#[test]
+fn a_cut_call_has_the_counts_and_messages_of_its_step_and_none_count_twice() {
+    let human = |text: &str| json!({ "type": "human", "data": { "content": text, "id": text } });
+    let model = |text: &str, calls: Value, input: u64| {
+        let usage = json!({
+            "input_tokens": input, "output_tokens": 7, "input_token_details": { "cache_read": 50 },
+        });
+        let data = json!({ "content": text, "tool_calls": calls, "usage_metadata": usage });
+        json!({ "type": "ai", "data": data })
+    };
+    let look =
+        json!([{ "name": "look", "args": { "at": "sky" }, "id": "c1", "type": "tool_call" }]);
+    let said = [
+        human("Hi"),
+        model("Hello", json!([]), 100),
+        human("Weather?"),
+        model("", look, 200),
+        json!({ "type": "tool", "data": { "content": "sleet", "tool_call_id": "c1" } }),
+        model("Stay in", json!([]), 400),
+    ];
+    let shop = empty_shop(json!({}));
+    let spans = vec![
+        graph_step(1, &said[..1], &said[1..2]),
+        cut_call(1, 2),
+        graph_step(2, &said[..3], &said[3..4]),
+        cut_call(2, 2),
+        graph_step(3, &said[..5], &said[5..]),
+        failed(cut_call(3, 2), "overloaded"),
+        cut_call(3, 3),
+        // The reply may be that of either call.
+        graph_step(11, &said[..1], &said[1..2]),
+        cut_call(11, 2),
+        cut_call(11, 3),
+        // The step returns its whole state, which ends with the reply of an earlier call.
+        graph_step(12, &said[..2], &said[..2]),
+        cut_call(12, 2),
+    ];
+    shop.send(&otlp::request("agent", spans));
+    let ask = |statement: &str| shop.json("/api/sql", &[("query", statement)]);
+    for _ in ["live", "flushed"] {
+        let sums = ask("SELECT sum(input_tokens) AS i, sum(cached_tokens) AS c, \
+            sum(output_tokens) AS o, count(*) FILTER (WHERE lacks_counts) AS lacking \
+            FROM llm_calls GROUP BY conversation_id ORDER BY conversation_id");
+        let whole = json!({ "i": 700, "c": 150, "o": 21, "lacking": 0 });
+        assert_eq!(sums, json!([whole, { "i": null, "c": null, "o": null, "lacking": 3 }]));
+        let rows = ask("SELECT role, text, is_output FROM llm_messages \
+            WHERE conversation_id = 'graph-0' ORDER BY position");
+        let expected = [
+            ("user", "Hi"),
+            ("assistant", "Hello"),
+            ("user", "Weather?"),
+            ("assistant", r#"{"at":"sky"}"#),
+            ("tool", "sleet"),
+            ("assistant", "Stay in"),
+        ];
+        let expected = expected.map(
+            |(role, text)| json!({ "role": role, "text": text, "is_output": role == "assistant" }),
+        );
+        assert_eq!(rows, json!(expected));
+        shop.client().flush();
+    }
+}

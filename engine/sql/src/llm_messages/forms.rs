@@ -15,7 +15,10 @@ use serde_json::{Value, json};
 use twox_hash::XxHash64;
 
 use super::parts::{ASSISTANT, Kind, Part, SYSTEM, USER, looks_like_json, parts_of};
-use crate::llm_spans::{SpanTexts, Wanted};
+use crate::{
+    llm_spans::{SpanTexts, Wanted},
+    llm_usage::reply_of_step,
+};
 
 /// The attributes of the messages that go into a call, or come out of it.
 struct Side {
@@ -109,6 +112,13 @@ pub(super) struct Exchange {
     pub(super) is_cut: bool,
 }
 
+impl Exchange {
+    /// Estimates the memory.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + 2 * (self.input.len() + self.output.len()) * size_of::<u64>()
+    }
+}
+
 /// Reads the messages of many spans, and keeps each distinct part once.
 #[derive(Debug, Default)]
 pub(super) struct MessageReader {
@@ -133,6 +143,23 @@ impl MessageReader {
         input.extend(messages);
         let (output, _) = self.side(span, &OUTPUT, has_dropped);
         Exchange { input, output, is_cut }
+    }
+
+    /// Replaces the messages of a call that the SDK has cut by the history and the reply in the bodies
+    /// of the framework's `step` above it. That history has no system prompt, so the call's own stays.
+    pub(super) fn complete(&mut self, exchange: &mut Exchange, step: &SpanTexts<'_>) {
+        let mut history = Vec::new();
+        if let Some(state) = INPUT.bodies.iter().find_map(|key| step.get(key)) {
+            self.request(state.trim_start(), &mut history);
+        }
+        if !history.is_empty() {
+            exchange.input.retain(|hash| self.parts[hash].role == SYSTEM);
+            exchange.input.extend(history);
+            exchange.is_cut = false;
+        }
+        if let Some(reply) = OUTPUT.bodies.iter().find_map(|key| reply_of_step(step.get(key)?)) {
+            exchange.output = self.keep(parts_of(&reply, ASSISTANT));
+        }
     }
 
     /// Returns the parts of the first form that has any, and true if their end is missing.

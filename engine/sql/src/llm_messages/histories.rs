@@ -76,15 +76,25 @@ pub(crate) async fn read_histories(
         spans.sort_unstable();
         let mut read = |span: u32, texts: &SpanTexts<'_>| {
             let exchange = reader.exchange(texts, dropped.value(span as usize));
-            let hashes = exchange.input.len() + exchange.output.len();
-            if hashes > 0 {
-                hash_bytes += size_of::<Exchange>() + 2 * hashes * size_of::<u64>();
+            if !exchange.input.is_empty() || !exchange.output.is_empty() {
+                hash_bytes += exchange.bytes();
                 exchanges.insert(holders[&span], exchange);
             }
             memory.settle(reader.bytes + hash_bytes)
         };
         MESSAGES.visit(frame, &spans, metrics, &mut read).await?;
     }
+    let callers: HashMap<u32, u32> =
+        rows.iter().filter_map(|&row| Some((calls.step(row)?, row))).collect();
+    let mut steps: Vec<u32> = callers.keys().copied().collect();
+    steps.sort_unstable();
+    let mut complete = |step: u32, texts: &SpanTexts<'_>| {
+        let exchange = exchanges.entry(callers[&step]).or_default();
+        reader.complete(exchange, texts);
+        hash_bytes += exchange.bytes();
+        memory.settle(reader.bytes + hash_bytes)
+    };
+    MESSAGES.visit(frame, &steps, metrics, &mut complete).await?;
     let conversations = conversation_keys(frame, group, rows)?;
     encoded(frame, rows, &conversations, &reader, exchanges)
 }
