@@ -1469,9 +1469,10 @@ components:
         callsWithoutPrice: { type: integer }
     Conversations:
       type: object
-      required: [conversations, hasMore]
+      required: [conversations, hasMore, totals]
       properties:
         hasMore: { type: boolean }
+        totals: { $ref: "#/components/schemas/LlmTotals" }
         conversations:
           type: array
           items:

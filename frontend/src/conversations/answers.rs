@@ -58,6 +58,8 @@ pub struct Conversations {
     pub conversations: Vec<Summary>,
     /// True if there are more.
     pub has_more: bool,
+    /// The sums over all calls in the time range, also those of conversations that are not listed.
+    pub totals: Totals,
 }
 
 /// The calls that one conversation has in a time range.

@@ -95,24 +95,33 @@ impl<'a> Reader<'a> {
         let sums = sums.chain(["callsWithoutCounts", "callsWithoutPrice"]);
         let sums: Vec<String> = sums.map(|name| format!("sum(\"{name}\") AS \"{name}\"")).collect();
         // Counting `weight` says that the stored calls are meant, also in downsampled blocks.
-        let statement = format!(
-            "SELECT * FROM (SELECT id, min(service) AS service, min(\"startUnixNano\") AS \"startUnixNano\", \
-             count(DISTINCT trace_id) AS turns, count(weight) AS calls, {} FROM (\
+        let sums_of_calls = format!(
+            "count(weight) AS calls, {} FROM (\
              SELECT coalesce(conversation_id, CAST(trace_id AS VARCHAR)) AS id, trace_id, weight, \
              CAST(\"resource.service.name\" AS VARCHAR) AS service, {START}, {} \
-             FROM llm_calls WHERE true{}) GROUP BY id) \
-             ORDER BY cost DESC NULLS LAST, \
-             coalesce(\"inputTokens\", 0) + coalesce(\"outputTokens\", 0) DESC, id LIMIT {}",
+             FROM llm_calls WHERE true{})",
             sums.join(", "),
             Totals::COLUMNS,
-            self.bounds,
+            self.bounds
+        );
+        let statement = format!(
+            "SELECT * FROM (SELECT id, min(service) AS service, min(\"startUnixNano\") AS \"startUnixNano\", \
+             count(DISTINCT trace_id) AS turns, {sums_of_calls} GROUP BY id) \
+             ORDER BY cost DESC NULLS LAST, \
+             coalesce(\"inputTokens\", 0) + coalesce(\"outputTokens\", 0) DESC, id LIMIT {}",
             limit + 1
         );
-        let mut conversations = Vec::new();
+        let mut conversations: Vec<Summary> = Vec::new();
         self.warning = self.visit(&statement, |row: Summary| conversations.push(row)).await?;
         let has_more = conversations.len() > limit;
+        let mut totals = Totals::sum(conversations.iter().map(|it| it.totals));
+        if has_more {
+            // A window function would save this scan, but hold all conversations in memory.
+            let statement = format!("SELECT {sums_of_calls}");
+            self.visit(&statement, |row: Totals| totals = row).await?;
+        }
         conversations.truncate(limit);
-        Ok(Conversations { conversations, has_more })
+        Ok(Conversations { conversations, has_more, totals })
     }
 
     /// Returns the conversation with this id, or that of the trace with this id. Each text is cut

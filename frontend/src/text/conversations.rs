@@ -17,8 +17,8 @@ const NO_MESSAGES: &str = "These calls have no messages. Many libraries record n
 pub(super) const RAISE_LIMIT: &str = "raise OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT in the sender";
 
 /// Returns a text such as `31 tokens in (16 cached), 9 out, cost 0.0021`, which also says what the sums
-/// lack. It is empty if there is nothing to say.
-pub(super) fn usage(totals: &Totals) -> String {
+/// lack. It is empty if there is nothing to say. `has_costs` is as for [`gaps`].
+pub(super) fn usage(totals: &Totals, has_costs: bool) -> String {
     let mut parts = Vec::new();
     if let Some(input) = totals.input_tokens {
         let cached = totals.cached_tokens.filter(|cached| *cached > 0);
@@ -30,7 +30,7 @@ pub(super) fn usage(totals: &Totals) -> String {
         parts.push(format!("{output} out"));
     }
     parts.extend(cost(totals, "at least ").map(|cost| format!("cost {cost}")));
-    parts.extend(gaps(totals));
+    parts.extend(gaps(totals, has_costs));
     parts.join(", ")
 }
 
@@ -42,9 +42,10 @@ fn cost(totals: &Totals, at_least: &str) -> Option<String> {
     Some(format!("{}{plain}", if is_whole { "" } else { at_least }))
 }
 
-/// Says how many calls the sums leave out. Without any price, no cost is expected.
-fn gaps(totals: &Totals) -> Vec<String> {
-    let unpriced = if totals.cost.is_some() { totals.calls_without_price } else { 0 };
+/// Says how many calls the sums leave out. A missing price counts only if the whole answer
+/// `has_costs`: without any price, no cost is expected.
+fn gaps(totals: &Totals, has_costs: bool) -> Vec<String> {
+    let unpriced = if has_costs { totals.calls_without_price } else { 0 };
     let gaps = [(totals.calls_without_counts, "token counts"), (unpriced, "a price")];
     let gaps = gaps.into_iter().filter(|(calls, _)| *calls > 0);
     gaps.map(|(calls, what)| format!("{} without {what}", count(calls, "call"))).collect()
@@ -99,13 +100,20 @@ pub fn list(answer: &Conversations, screen: Screen, more: &str, open: &str) -> S
     });
     let rows: Vec<Vec<String>> = rows.collect();
     let mut out = table::render(&heading, &rows, screen.width.unwrap_or(usize::MAX));
-    let totals = Totals::sum(answer.conversations.iter().map(|it| it.totals));
+    let has_costs = answer.totals.cost.is_some();
+    let listed = Totals::sum(answer.conversations.iter().map(|it| it.totals));
+    let of_listed = gaps(&listed, has_costs).join(" and ");
+    let of_all = gaps(&answer.totals, has_costs).join(" and ");
     let mut notes = Vec::new();
-    let gaps = gaps(&totals);
-    if !gaps.is_empty() {
-        notes.push(format!("These sums are too low: they have {}.", gaps.join(" and ")));
+    if !of_listed.is_empty() {
+        notes.push(format!("These sums are too low: they have {of_listed}."));
     }
-    if totals.cost.is_none() {
+    if !of_all.is_empty() && of_all != of_listed {
+        notes.push(format!(
+            "The whole time range has {of_all}, so a conversation that is not listed may cost more."
+        ));
+    }
+    if !has_costs {
         notes.push("No call has a price in llm.prices, so the order is by tokens.".to_owned());
     }
     notes.extend(answer.has_more.then(|| format!("There are more: {more}.")));
@@ -118,9 +126,10 @@ pub fn list(answer: &Conversations, screen: Screen, more: &str, open: &str) -> S
 pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> String {
     let Conversation { id, totals, turns } = conversation;
     let calls = || turns.iter().flat_map(|turn| &turn.calls);
+    let has_costs = totals.cost.is_some();
     let mut out = format!("conversation {}\n", clean(id));
     let sizes = [count(turns.len() as u64, "turn"), count(totals.calls, "call")];
-    let sums = [errors(totals, calls()), usage(totals)];
+    let sums = [errors(totals, calls()), usage(totals, has_costs)];
     let _ = writeln!(out, "{}", facts(sizes.into_iter().chain(sums)));
     for (turn, ordinal) in turns.iter().zip(1_u64..) {
         let start = table::seconds(turn.start_unix_nano);
@@ -129,10 +138,10 @@ pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> S
             duration(turn.duration_nanos),
             count(turn.totals.calls, "call"),
             errors(&turn.totals, turn.calls.iter()),
-            usage(&turn.totals),
+            usage(&turn.totals, has_costs),
         ]);
         let _ = writeln!(out, "\n{}\n{sums}", screen.bold(&title));
-        turn.calls.iter().for_each(|call| write_call(&mut out, call, screen));
+        turn.calls.iter().for_each(|call| write_call(&mut out, call, has_costs, screen));
     }
     let messages = || calls().flat_map(|call| &call.messages);
     let mut notes = Vec::new();
@@ -141,6 +150,9 @@ pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> S
     }
     if messages().any(|message| message.omitted_characters > 0) {
         notes.push(format!("Long texts are shortened: {whole}."));
+    }
+    if !has_costs && totals.calls_without_price > 0 {
+        notes.push("None of these calls has a price in llm.prices.".to_owned());
     }
     let dropping = calls().filter(|call| call.dropped_attributes > 0).count() as u64;
     if dropping > 0 {
@@ -155,12 +167,16 @@ pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> S
     out
 }
 
-fn write_call(out: &mut String, call: &Call, screen: Screen) {
+fn write_call(out: &mut String, call: &Call, has_costs: bool, screen: Screen) {
     let (output, input): (Vec<&Message>, Vec<&Message>) =
         call.messages.iter().partition(|message| message.is_output);
     input.into_iter().for_each(|message| write_message(out, message, screen));
     let model = clean(call.model.as_deref().unwrap_or("unknown model"));
-    let line = facts([format!("  → {model}"), duration(call.duration_nanos), usage(&call.totals)]);
+    let line = facts([
+        format!("  → {model}"),
+        duration(call.duration_nanos),
+        usage(&call.totals, has_costs),
+    ]);
     let _ = writeln!(out, "{}", screen.dim(&line));
     if call.totals.errors > 0 {
         write_failure(out, "the call", call.error.as_deref(), screen);

@@ -250,3 +250,40 @@ fn a_cut_call_has_the_counts_and_messages_of_its_step_and_none_count_twice() {
         shop.client().flush();
     }
 }
+
+#[test]
+fn calls_without_counts_or_a_price_are_noted_in_the_list_and_in_each_turn() {
+    let price = json!({ "model": "small.*", "input": 1000, "output": 0 });
+    let shop = empty_shop(json!({ "llm": { "prices": [price] } }));
+    let answered = |trace: u64, conversation: &str, model: &str, input: &str| {
+        let attributes = [
+            ("gen_ai.operation.name", "chat"),
+            ("gen_ai.conversation.id", conversation),
+            ("gen_ai.request.model", model),
+            ("gen_ai.usage.input_tokens", input),
+            ("gen_ai.usage.output_tokens", "1"),
+        ];
+        with(trace, 1, "chat", &attributes.map(|(key, value)| (key, value.to_owned())))
+    };
+    let spans = vec![
+        answered(1, "dear", "small", "3000"),
+        answered(2, "dear", "local", "20"),
+        answered(3, "dear", "small", ""),
+        answered(4, "free", "local", "10"),
+        answered(5, "unknown", "small", ""),
+        answered(6, "unknown", "small", ""),
+    ];
+    shop.send(&otlp::request("agent", spans));
+    let first = in_window(&shop, &["conversation", "--limit", "1"]);
+    let listed = "they have 1 call without token counts and 1 call without a price.";
+    let all = "time range has 3 calls without token counts and 2 calls without a price,";
+    assert!(first.contains(listed) && first.contains(all), "{first}");
+    let whole = in_window(&shop, &["conversation"]);
+    assert!(whole.contains("they have 3 calls") && !whole.contains("not listed"), "{whole}");
+
+    let dear = stdout(&run(&shop, &["conversation", "dear"]));
+    let unpriced = "20 tokens in, 1 out, 1 call without a price";
+    assert_eq!(dear.matches(unpriced).count(), 2, "the turn, and its call: {dear}");
+    let free = stdout(&run(&shop, &["conversation", "free"]));
+    assert!(free.contains("None of these calls has a price"), "{free}");
+}

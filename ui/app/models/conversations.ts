@@ -70,7 +70,7 @@ function get<T>(path: string, parameters: Record<string, string>, signal: AbortS
 export function mostExpensive({ from, to }: Range, signal: AbortSignal) {
   const [start, end] = [from, to].map((ms) => new Date(ms).toISOString());
   const parameters = { start, end, limit: String(CONVERSATIONS_MAX) };
-  return get<{ conversations: Summary[]; hasMore: boolean }>("/api/conversations", parameters, signal);
+  return get<{ conversations: Summary[]; hasMore: boolean; totals: Totals }>("/api/conversations", parameters, signal);
 }
 
 /** Reads a conversation from start to end, whatever the time range of the page. */

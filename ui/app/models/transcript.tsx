@@ -21,6 +21,7 @@ export function Transcript({ id }: { id: string }) {
   useKeys({ Escape: () => open(back) });
   const { totals, turns = [] } = load.data ?? {};
   const calls = turns.flatMap((turn) => turn.calls);
+  const hasCosts = calls.some(({ cost }) => cost !== null);
   const visible = new Set(calls.slice(0, shown));
   return (
     <>
@@ -45,11 +46,11 @@ export function Transcript({ id }: { id: string }) {
         (turn, at) =>
           visible.has(turn.calls[0]) && (
             <section key={turn.traceId} {...marked(load, "card talk turn")} aria-label={`Turn ${at + 1}`}>
-              <Heading turn={turn} number={at + 1} />
+              <Heading turn={turn} number={at + 1} hasCosts={hasCosts} />
               {turn.calls
                 .filter((call) => visible.has(call))
                 .map((call) => (
-                  <Step key={call.spanId} call={call} trace={turn.traceId} />
+                  <Step key={call.spanId} call={call} trace={turn.traceId} hasCosts={hasCosts} />
                 ))}
             </section>
           ),
@@ -72,7 +73,7 @@ function Failures({ calls }: { calls: Call[] }) {
   return failures > 0 ? <span class="bad">, {`${count(failures)} ${failures === 1 ? "error" : "errors"}`}</span> : null;
 }
 
-function Heading({ turn, number }: { turn: Turn; number: number }) {
+function Heading({ turn, number, hasCosts }: { turn: Turn; number: number; hasCosts: boolean }) {
   const { traceId, startUnixNano, durationNanos, totals, calls } = turn;
   return (
     <h3>
@@ -81,7 +82,7 @@ function Heading({ turn, number }: { turn: Turn; number: number }) {
       </a>{" "}
       <span>
         {clock(startUnixNano / 1e6, place().params.tz === "utc", true)}, {duration(durationNanos)}, {callsText(totals)}:{" "}
-        {usageText(usageOfTotals(totals))}
+        {usageText(usageOfTotals(totals), hasCosts)}
         <Failures calls={calls} />
       </span>
     </h3>
@@ -89,7 +90,7 @@ function Heading({ turn, number }: { turn: Turn; number: number }) {
 }
 
 /** One call: its new input, its figures, its reply, and the tools that have then failed. */
-function Step({ call, trace }: { call: Call; trace: string }) {
+function Step({ call, trace, hasCosts }: { call: Call; trace: string; hasCosts: boolean }) {
   const { spanId, model, durationNanos, errors, error, droppedAttributes, messages, failedTools } = call;
   return (
     <>
@@ -98,7 +99,8 @@ function Step({ call, trace }: { call: Call; trace: string }) {
         <a class="link" href={traceHref(trace, spanId)}>
           {model?.slice(0, LABEL_MAX) || "Unknown model"}
         </a>
-        , {duration(durationNanos)}, {usageText(usageOfTotals(call))}. <Dropped attributes={droppedAttributes} />
+        , {duration(durationNanos)}, {usageText(usageOfTotals(call), hasCosts)}.{" "}
+        <Dropped attributes={droppedAttributes} />
       </p>
       {errors > 0 && <p class="bad">The call failed{error && `: ${error}`}</p>}
       <Messages messages={messages.filter(({ isOutput }) => isOutput)} heading="h4" />

@@ -78,15 +78,17 @@ export function costText(cost: number | null): string {
   return `${count(Number(whole))}.${fraction}`;
 }
 
-/** `1,204 tokens in (1,024 cached), 96 out, cost 0.000161`. It also says how many calls the figures leave out. */
-export function usageText({ calls, input, output, cached, cost, uncounted, unpriced }: Usage): string {
+/** `1,204 tokens in (1,024 cached), 96 out, cost 0.000161`. It also says how many calls the figures leave out,
+ * but mentions a missing price only if the view `hasCosts`. */
+export function usageText(usage: Usage, hasCosts: boolean = usage.cost !== null): string {
+  const { calls, input, output, cached, cost, uncounted, unpriced } = usage;
   if (input === null && output === null && calls === 1) return "no token counts";
   const parts = [
     input !== null && `${count(input)} tokens in${cached ? ` (${count(cached)} cached)` : ""}`,
     output !== null && `${count(output)}${input === null ? " tokens" : ""} out`,
     cost !== null && `cost ${uncounted + unpriced > 0 ? "at least " : ""}${costText(cost)}`,
     uncounted > 0 && `${callsText({ calls: uncounted })} without token counts`,
-    cost !== null && unpriced > 0 && `${callsText({ calls: unpriced })} without a price`,
+    hasCosts && unpriced > 0 && `${callsText({ calls: unpriced })} without a price`,
   ];
   return parts.filter(Boolean).join(", ") || "no token counts";
 }

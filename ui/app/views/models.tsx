@@ -149,7 +149,8 @@ function Conversations({ within }: { within: Range }) {
   const here = usePlace();
   const load = useLoad((signal) => mostExpensive(within, signal), [within]);
   if (!load.data) return <LoadStatus load={load} />;
-  const { conversations, hasMore } = load.data;
+  const { conversations, hasMore, totals } = load.data;
+  const unlisted = conversations.reduce((rest, row) => rest - row.callsWithoutCounts, totals.callsWithoutCounts);
   const hasCosts = conversations.some(({ cost }) => cost !== null);
   const number = (name: string, show: (row: Summary) => string, kind = ""): Column<Summary> => {
     return { key: name, name, kind, isNumber: true, cell: show };
@@ -194,6 +195,11 @@ function Conversations({ within }: { within: Range }) {
         <Table label="Conversations, table" columns={columns} rows={conversations} keyOf={({ id }) => id} />
       </section>
       {hasMore && <p class="hint">Showing the first {CONVERSATIONS_MAX}, by their calls in this time range.</p>}
+      {unlisted > 0 && (
+        <p class="hint">
+          The other conversations have {callsText({ calls: unlisted })} without token counts, so they may cost more.
+        </p>
+      )}
     </>
   );
 }

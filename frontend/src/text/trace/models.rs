@@ -36,6 +36,8 @@ pub(super) struct ModelCalls {
     calls: HashMap<Vec<u8>, Call>,
     /// True if the trace may have calls, and the server has not said which.
     is_unknown: bool,
+    /// True if one of the calls has a cost.
+    has_costs: bool,
 }
 
 impl ModelCalls {
@@ -53,6 +55,7 @@ impl ModelCalls {
         let by_id = |call: Call| Some((hex::decode(&call.span_id).ok()?, call));
         Self {
             is_unknown: calls.is_none(),
+            has_costs: calls.iter().flatten().any(|call| call.totals.cost.is_some()),
             calls: calls.into_iter().flatten().filter_map(by_id).collect(),
         }
     }
@@ -67,7 +70,7 @@ impl ModelCalls {
         calls.sort_by_key(|call| &call.span_id);
         let of_what = if calls.len() == 1 { "of a model" } else { "of models" };
         let title = format!("{} {of_what}", count(calls.len() as u64, "call"));
-        (!calls.is_empty()).then(|| with_sums(title, &calls))
+        (!calls.is_empty()).then(|| with_sums(title, &calls, self.has_costs))
     }
 
     /// Returns the models and sums of the calls among `spans`, or None if there are none.
@@ -77,7 +80,7 @@ impl ModelCalls {
             calls.iter().map(|call| call.model.as_deref().unwrap_or("unknown model")).collect();
         let mut named: Vec<&str> = models.iter().copied().take(MODELS_MAX).collect();
         named.extend((models.len() > MODELS_MAX).then_some("…"));
-        (!calls.is_empty()).then(|| with_sums(named.join(", "), &calls))
+        (!calls.is_empty()).then(|| with_sums(named.join(", "), &calls, self.has_costs))
     }
 
     /// Returns the ids of the conversations of the calls. `trace_id` stands for calls without one.
@@ -106,7 +109,7 @@ impl ModelCalls {
 }
 
 /// Returns a text such as `small-1: 31 tokens in (16 cached), 9 out, cost 0.0021`.
-fn with_sums(title: String, calls: &[&Call]) -> String {
-    let usage = usage(&Totals::sum(calls.iter().map(|call| call.totals)));
+fn with_sums(title: String, calls: &[&Call], has_costs: bool) -> String {
+    let usage = usage(&Totals::sum(calls.iter().map(|call| call.totals)), has_costs);
     if usage.is_empty() { title } else { format!("{title}: {usage}") }
 }
