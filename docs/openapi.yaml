@@ -1508,6 +1508,7 @@ components:
             spanId: { type: string }
             service: { type: [string, "null"] }
             model: { type: [string, "null"] }
+            subAgent: { type: [string, "null"] }
             startUnixNano: { type: integer, format: int64 }
             durationNanos: { type: integer, format: int64 }
             error: { type: [string, "null"] }

@@ -373,6 +373,26 @@ fn a_sub_agent_belongs_to_the_conversation_that_has_started_it() {
 }
 
 #[test]
+fn a_call_below_a_tool_has_the_name_of_its_agent_or_else_of_the_tool() {
+    let named = |name: &str| ("gen_ai.agent.name", text(name));
+    let agent = |name: &str| [(OPERATION, text("invoke_agent")), named(name)];
+    let tool =
+        [(OPERATION, text("execute_tool")), ("gen_ai.tool.name", text("ask")), named("main")];
+    let world = split(vec![
+        with(1, 1, 0, &agent("main")),
+        with(1, 2, 1, &[(MODEL, text("own")), named("main")]),
+        with(1, 3, 1, &tool),
+        with(1, 4, 3, &agent("researcher")),
+        with(1, 5, 4, &[(MODEL, text("of an agent"))]),
+        with(1, 6, 1, &tool),
+        with(1, 7, 6, &[(OPERATION, text("invoke_agent"))]),
+        with(1, 8, 7, &[(MODEL, text("of a tool"))]),
+    ]);
+    let calls = ["own|", "of an agent|researcher", "of a tool|ask"];
+    check_everywhere(&world, &[("SELECT model, sub_agent FROM llm_calls", &calls)]);
+}
+
+#[test]
 fn a_failed_request_is_a_call_without_its_model() {
     let failed = |span| Span { status: Some((2, String::new())), ..span };
     let kind = |kind: &str| ("openinference.span.kind", text(kind));

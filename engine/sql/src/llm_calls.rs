@@ -56,6 +56,8 @@ pub enum LlmField {
     LacksCounts,
     /// The hash of the conversation id, or of the trace id if the call has none.
     ConversationKey,
+    /// For a call below a tool: the name of the agent that the tool runs, or else of the tool.
+    SubAgent,
 }
 
 /// A span with one of these fields is a candidate for a call.
@@ -198,6 +200,14 @@ impl LlmField {
                 "langfuse.session.id",
                 "ai.telemetry.metadata.sessionId",
                 "traceloop.association.properties.session_id",
+            ],
+            // The span of a tool may also name the agent that has called it.
+            Self::SubAgent => &[
+                "gen_ai.tool.name",
+                "tool.name",
+                "ai.toolCall.name",
+                "gen_ai.agent.name",
+                "agent.name",
             ],
             Self::LacksCounts => &[],
         }
@@ -687,13 +697,16 @@ impl LlmCalls {
             _ => {}
         }
         let attributes = Attributes::of(frame, field)?;
+        let all = |owners: Vec<u32>| -> Vec<Option<u32>> { owners.into_iter().map(Some).collect() };
         let owners = match field {
-            LlmField::Conversation => conversation_owners(frame, group, &attributes, rows)?,
-            LlmField::Provider => own_or_wrappers(frame, &attributes, rows)?,
-            _ => rows.to_vec(),
+            LlmField::Conversation => all(conversation_owners(frame, group, &attributes, rows)?),
+            LlmField::Provider => all(own_or_wrappers(frame, &attributes, rows)?),
+            LlmField::SubAgent => sub_agents(frame, &attributes, rows)?,
+            _ => all(rows.to_vec()),
         };
-        let text = |&row: &u32| {
-            let text = attributes.text(row as usize).map(|text| match field {
+        let text = |&owner: &Option<u32>| {
+            let text = owner.and_then(|row| attributes.text(row as usize));
+            let text = text.map(|text| match field {
                 LlmField::RequestModel => Arc::from(without_date(&text)),
                 _ => text,
             });
@@ -812,6 +825,22 @@ fn nearest_with_id(frame: &Frame, with_id: &BooleanBuffer) -> Result<Vec<u32>> {
         );
     }
     Ok(nearest)
+}
+
+/// Returns for each of `rows` the span with the name of its [`LlmField::SubAgent`].
+fn sub_agents(frame: &Frame, names: &Attributes, rows: &[u32]) -> Result<Vec<Option<u32>>> {
+    frame.hold(frame.len() * size_of::<Option<u32>>())?;
+    let operations = Attributes::of(frame, LlmField::Operation)?;
+    let tools = operations.rows_among(frame, &TOOLS);
+    let agents = operations.rows_among(frame, &AGENTS);
+    let mut nearest: Vec<Option<u32>> = Vec::with_capacity(frame.len());
+    for (row, &distance) in frame.small_ints(Column::ParentDistance)?.values().iter().enumerate() {
+        let inherited = if distance > 0 { nearest[row - distance as usize] } else { None };
+        let is_owner = tools.value(row)
+            || inherited.is_some() && agents.value(row) && names.text(row).is_some();
+        nearest.push(if is_owner { Some(row as u32) } else { inherited });
+    }
+    Ok(rows.iter().map(|&row| nearest[row as usize]).collect())
 }
 
 /// Returns each of `rows`, or its parent if the row lacks the text and both name the same model.

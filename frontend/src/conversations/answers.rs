@@ -117,11 +117,13 @@ pub struct Call {
     pub service: Option<String>,
     /// The model that has answered, or else the requested one.
     pub model: Option<String>,
+    /// The agent or tool that has made it on behalf of another agent.
+    pub sub_agent: Option<String>,
     /// Its start, or 0 if the span has none.
     pub start_unix_nano: u64,
     /// Its latency.
     pub duration_nanos: u64,
-    /// The status message of a failed call.
+    /// The status message of a failed call, without a stack trace.
     pub error: Option<String>,
     /// The number of attributes that the SDK has dropped from its span.
     pub dropped_attributes: u64,
@@ -168,6 +170,6 @@ pub struct FailedTool {
     pub span_id: String,
     /// The name of the span.
     pub name: String,
-    /// Its status message.
+    /// Its status message, without a stack trace.
     pub error: Option<String>,
 }

@@ -33,6 +33,9 @@ const TOOL_LEAD_NANOS: u64 = 3600 * 1_000_000_000;
 /// A decoded row takes about this many times the memory of its JSON.
 const ROW_MEMORY_FACTOR: usize = 2;
 
+/// The texts with which the stack traces of Python, JavaScript and Java begin.
+const STACK_STARTS: [&str; 3] = ["Traceback (most recent call last):", "\n    at ", "\n\tat "];
+
 /// A message with the ids of its call.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -172,7 +175,7 @@ impl<'a> Reader<'a> {
     async fn calls(&mut self, condition: &str) -> Result<Vec<CallRow>> {
         let statement = format!(
             "SELECT {SPAN_KEY}, conversation_id AS \"conversationId\", \
-             \"resource.service.name\" AS service, model, {START}, \
+             \"resource.service.name\" AS service, model, sub_agent AS \"subAgent\", {START}, \
              greatest(duration_nanos, 0) AS \"durationNanos\", \
              CASE WHEN status = 'error' THEN status_message END AS error, \
              dropped_attributes_count AS \"droppedAttributes\", {} \
@@ -181,7 +184,11 @@ impl<'a> Reader<'a> {
             self.bounds
         );
         let mut rows: Vec<CallRow> = Vec::new();
-        self.warning = self.visit(&statement, |row| rows.push(row)).await?;
+        let add = |mut row: CallRow| {
+            row.call.error = row.call.error.as_deref().map(without_stack);
+            rows.push(row);
+        };
+        self.warning = self.visit(&statement, add).await?;
         rows.sort_by(|one, other| {
             let by_start = one.call.start_unix_nano.cmp(&other.call.start_unix_nano);
             by_start.then_with(|| one.call.span_id.cmp(&other.call.span_id))
@@ -232,7 +239,8 @@ impl<'a> Reader<'a> {
             ids.join(", "),
             first.start_unix_nano.saturating_sub(TOOL_LEAD_NANOS)
         );
-        self.visit(&statement, |row: ToolRow| {
+        self.visit(&statement, |mut row: ToolRow| {
+            row.tool.error = row.tool.error.as_deref().map(without_stack);
             let Some(turn) = turns.iter_mut().find(|turn| turn.trace_id == row.trace_id) else {
                 return;
             };
@@ -262,6 +270,16 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(warning)
+    }
+}
+
+/// Returns a status message without the stack trace that some libraries append to it.
+fn without_stack(message: &str) -> String {
+    let start = STACK_STARTS.into_iter().filter_map(|start| message.find(start)).min();
+    match message[..start.unwrap_or(message.len())].trim() {
+        // Python's traceback ends with the exception.
+        "" => message.trim_end().lines().next_back().unwrap_or_default().to_owned(),
+        reason => reason.to_owned(),
     }
 }
 

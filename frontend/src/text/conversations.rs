@@ -13,6 +13,9 @@ const NO_MESSAGES: &str = "These calls have no messages. Many libraries record n
     such as OTEL_INSTRUMENTATION_GENAI_CAPTURE_MESSAGE_CONTENT. Messages that are sent as logs \
     also need ingestion.log_events.enabled in the overrides.";
 
+const NO_CONTENT: &str = "The content of these messages was not recorded. Look for a setting of the \
+    library such as include_content.";
+
 /// The advice for a span of which the SDK has dropped attributes.
 pub(super) const RAISE_LIMIT: &str = "raise OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT in the sender";
 
@@ -147,6 +150,8 @@ pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> S
     let mut notes = Vec::new();
     if messages().next().is_none() {
         notes.push(NO_MESSAGES.to_owned());
+    } else if messages().all(|message| message.text.is_empty()) {
+        notes.push(NO_CONTENT.to_owned());
     }
     if messages().any(|message| message.omitted_characters > 0) {
         notes.push(format!("Long texts are shortened: {whole}."));
@@ -170,7 +175,8 @@ pub fn transcript(conversation: &Conversation, screen: Screen, whole: &str) -> S
 fn write_call(out: &mut String, call: &Call, has_costs: bool, screen: Screen) {
     let (output, input): (Vec<&Message>, Vec<&Message>) =
         call.messages.iter().partition(|message| message.is_output);
-    input.into_iter().for_each(|message| write_message(out, message, screen));
+    let sub_agent = call.sub_agent.as_deref();
+    input.into_iter().for_each(|message| write_message(out, message, sub_agent, screen));
     let model = clean(call.model.as_deref().unwrap_or("unknown model"));
     let line = facts([
         format!("  → {model}"),
@@ -181,7 +187,7 @@ fn write_call(out: &mut String, call: &Call, has_costs: bool, screen: Screen) {
     if call.totals.errors > 0 {
         write_failure(out, "the call", call.error.as_deref(), screen);
     }
-    output.into_iter().for_each(|message| write_message(out, message, screen));
+    output.into_iter().for_each(|message| write_message(out, message, sub_agent, screen));
     for tool in &call.failed_tools {
         write_failure(out, &tool.name, tool.error.as_deref(), screen);
     }
@@ -193,18 +199,24 @@ fn write_failure(out: &mut String, what: &str, reason: Option<&str>, screen: Scr
     let _ = writeln!(out, "{}", screen.red(&clean(&line)));
 }
 
-fn write_message(out: &mut String, message: &Message, screen: Screen) {
+fn write_message(out: &mut String, message: &Message, sub_agent: Option<&str>, screen: Screen) {
     let Message { role, kind, text, omitted_characters, .. } = message;
     let tool = message.tool_name.as_deref().unwrap_or("a tool");
+    // The user of a sub-agent is another agent.
+    let role = if sub_agent.is_some() && role == "user" { "request" } else { role.as_str() };
     let label = match kind.as_str() {
-        "text" => role.clone(),
+        "text" => role.to_owned(),
         "tool_call" => format!("{role} calls {tool}"),
         "tool_result" => format!("result of {tool}"),
         other => format!("{role} ({other})"),
     };
+    let speaker = sub_agent.map(|name| format!("[sub-agent {name}] ")).unwrap_or_default();
+    let _ = write!(out, "  {}", screen.cyan(&clean(&format!("{speaker}{label}"))));
     // Control characters could steer the terminal.
     let mut lines = text.lines().map(|line| clean(&line.replace('\t', INDENT)));
-    let _ = write!(out, "  {}: {}", screen.cyan(&clean(&label)), lines.next().unwrap_or_default());
+    if let Some(first) = lines.next() {
+        let _ = write!(out, ": {first}");
+    }
     for line in lines {
         let _ = write!(out, "\n{INDENT}{line}");
     }

@@ -287,3 +287,38 @@ fn calls_without_counts_or_a_price_are_noted_in_the_list_and_in_each_turn() {
     let free = stdout(&run(&shop, &["conversation", "free"]));
     assert!(free.contains("None of these calls has a price"), "{free}");
 }
+
+#[test]
+fn a_transcript_names_sub_agents_omits_stack_traces_and_notes_missing_content() {
+    let traceback =
+        "Traceback (most recent call last):\n  File \"a.py\", line 1\nKeyError: 'city'\n";
+    let tool = [("openinference.span.kind", "TOOL".to_owned()), ("tool.name", "ask".to_owned())];
+    let reply = json!({ "role": "assistant", "content": "Deep" });
+    let parts = |part: Value| json!([{ "role": "assistant", "parts": [part] }]).to_string();
+    let without_content = [
+        ("gen_ai.request.model", "small".to_owned()),
+        ("gen_ai.input.messages", parts(json!({ "type": "text" }))),
+        ("gen_ai.output.messages", parts(json!({ "type": "tool_call", "name": "weather" }))),
+    ];
+    let spans = vec![
+        failed(with(1, 1, "ask", &tool), traceback),
+        chat(1, 2, &["Fjords?"], Some(reply)),
+        failed(chat(2, 1, &["Hello"], None), &format!("ApiError('overloaded'){traceback}")),
+        with(3, 1, "chat", &without_content),
+    ];
+    let shop = empty_shop(json!({}));
+    shop.send(&otlp::request("agent", spans));
+    let read = |trace: u64| stdout(&run(&shop, &["conversation", &otlp::hex(&trace_id(trace))]));
+    for (trace, line) in [
+        (1, "  [sub-agent ask] request: Fjords?"),
+        (1, "  [sub-agent ask] assistant: Deep"),
+        (1, "  ✗ ask failed: KeyError: 'city'"),
+        (2, "  user: Hello"),
+        (2, "  ✗ the call failed: ApiError('overloaded')"),
+        (3, "  assistant calls weather"),
+    ] {
+        let text = read(trace);
+        assert!(text.lines().any(|it| it == line), "{line}: {text}");
+        assert_eq!(text.contains("was not recorded"), trace == 3, "{text}");
+    }
+}

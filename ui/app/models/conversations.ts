@@ -36,6 +36,7 @@ export interface Message {
 export interface Call extends Totals {
   spanId: string;
   model: string | null;
+  subAgent: string | null;
   durationNanos: number;
   error: string | null;
   droppedAttributes: number;

@@ -28,12 +28,20 @@ export function isMessageEvent({ name = "", attributes = [] }: Event): boolean {
   return /^gen_ai\.(choice|\w+\.message)$/.test(name) || attributes.some(({ key }) => isMessageKey(key));
 }
 
-export function Messages({ messages, heading: Heading }: { messages: Message[]; heading: "h3" | "h4" }) {
+interface MessagesProps {
+  messages: Message[];
+  heading: "h3" | "h4";
+  subAgent?: string | null;
+}
+
+export function Messages({ messages, heading: Heading, subAgent }: MessagesProps) {
+  // The user of a sub-agent is another agent.
+  const speaker = (role: string) => (subAgent ? `sub-agent ${subAgent}: ${role === "user" ? "request" : role}` : role);
   return (
     <>
       {messages.map((message) => (
         <article key={message.position} class={message.isOutput ? "answer" : ""}>
-          <Heading>{message.role.slice(0, LABEL_MAX)}</Heading>
+          <Heading>{speaker(message.role).slice(0, LABEL_MAX)}</Heading>
           <Said {...message} />
         </article>
       ))}

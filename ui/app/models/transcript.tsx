@@ -22,6 +22,7 @@ export function Transcript({ id }: { id: string }) {
   const { totals, turns = [] } = load.data ?? {};
   const calls = turns.flatMap((turn) => turn.calls);
   const hasCosts = calls.some(({ cost }) => cost !== null);
+  const said = calls.flatMap(({ messages }) => messages);
   const visible = new Set(calls.slice(0, shown));
   return (
     <>
@@ -41,7 +42,13 @@ export function Transcript({ id }: { id: string }) {
         )}
       </div>
       <LoadStatus load={load} />
-      {totals && calls.every(({ messages }) => messages.length === 0) && <NoMessages of="These calls have" />}
+      {totals && said.length === 0 && <NoMessages of="These calls have" />}
+      {said.length > 0 && said.every(({ text }) => text === "") && (
+        <p class="quiet">
+          The content of these messages was not recorded. Look for a setting of the library such as{" "}
+          <code>include_content</code>.
+        </p>
+      )}
       {turns.map(
         (turn, at) =>
           visible.has(turn.calls[0]) && (
@@ -94,7 +101,7 @@ function Step({ call, trace, hasCosts }: { call: Call; trace: string; hasCosts: 
   const { spanId, model, durationNanos, errors, error, droppedAttributes, messages, failedTools } = call;
   return (
     <>
-      <Messages messages={messages.filter(({ isOutput }) => !isOutput)} heading="h4" />
+      <Messages messages={messages.filter(({ isOutput }) => !isOutput)} heading="h4" subAgent={call.subAgent} />
       <p class="soft">
         <a class="link" href={traceHref(trace, spanId)}>
           {model?.slice(0, LABEL_MAX) || "Unknown model"}
@@ -103,7 +110,7 @@ function Step({ call, trace, hasCosts }: { call: Call; trace: string; hasCosts: 
         <Dropped attributes={droppedAttributes} />
       </p>
       {errors > 0 && <p class="bad">The call failed{error && `: ${error}`}</p>}
-      <Messages messages={messages.filter(({ isOutput }) => isOutput)} heading="h4" />
+      <Messages messages={messages.filter(({ isOutput }) => isOutput)} heading="h4" subAgent={call.subAgent} />
       {failedTools.map((tool) => (
         <p key={tool.spanId} class="bad">
           <a class="link" href={traceHref(trace, tool.spanId)}>

@@ -136,6 +136,7 @@ pub fn llm_call_columns(prices: &[Price]) -> Vec<SqlColumn> {
         SqlColumn::new("dropped_attributes_count", Int, dropped, false),
     ]);
     columns.extend(of_spans(&["status_message"]));
+    columns.push(column("sub_agent", Dictionary, LlmField::SubAgent));
     columns
 }
 
