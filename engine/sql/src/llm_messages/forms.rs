@@ -108,7 +108,7 @@ fn numbered<'a>(key: &'a str, prefix: &str) -> Option<(u32, &'a str)> {
 pub(super) struct Exchange {
     pub(super) input: Vec<u64>,
     pub(super) output: Vec<u64>,
-    /// True if the end of the input is missing.
+    /// True if the end of the input may be missing.
     pub(super) is_cut: bool,
 }
 
@@ -282,7 +282,7 @@ impl MessageReader {
         Some(rest)
     }
 
-    /// Reads the attributes `prefix.N.…`. Returns true if the SDK has cut off the last messages.
+    /// Reads the attributes `prefix.N.…`. Returns true if the SDK may have cut off the last messages.
     fn numbered(
         &mut self,
         span: &SpanTexts<'_>,
@@ -297,12 +297,13 @@ impl MessageReader {
                 messages.entry(number).or_default().push((field, &**text));
             }
         }
-        // An SDK drops either the oldest attributes or the newest. The message at the cut is partial.
+        // An SDK drops the oldest attributes, the newest, or both. Only a reply shows that the newest are
+        // there. If the oldest are, the cut is certainly at the end, and the message there is partial.
         let is_reply = |key: &str| OUTPUT.numbered.iter().any(|prefix| key.starts_with(prefix));
         let is_cut = has_dropped
-            && messages.contains_key(&0)
+            && !messages.is_empty()
             && !span.attributes.iter().any(|(key, _)| is_reply(key));
-        if is_cut && messages.len() > 1 {
+        if is_cut && messages.contains_key(&0) && messages.len() > 1 {
             messages.pop_last();
         }
         if has_dropped && role == USER {

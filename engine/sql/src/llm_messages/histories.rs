@@ -25,7 +25,7 @@ pub(super) struct History<'a> {
     /// The hashes of the parts.
     pub(super) input: Vec<u64>,
     pub(super) output: Vec<u64>,
-    /// True if the end of the input is missing.
+    /// True if the end of the input may be missing.
     pub(super) is_cut: bool,
     /// The parts that no earlier call of the conversation in the same row group has.
     pub(super) parts: Vec<(u64, Cow<'a, Part>)>,
