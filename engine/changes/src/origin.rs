@@ -15,7 +15,7 @@ use crate::{
     answers::{Operation, Release},
     chart,
     components::{Class, Component, ends},
-    find::{Detail, Finding, error_rates, slow_share},
+    find::{Detail, Finding, error_rates},
     merge::Fault,
     releases,
     scan::{Period, TOGETHER_SECONDS, Tally},
@@ -270,21 +270,21 @@ impl<'a> Symptoms<'a> {
         if !is_measured || !is_worse(with, without) {
             return None;
         }
-        let (here, overall) = (percent(with.share()), error_rates(finding.before, finding.after));
+        let here = percent(with.share());
+        let elsewhere = format!("{} on other {place}s", percent(without.share()));
+        let overall = error_rates(finding.before, finding.after);
         if matches!(self.test, Test::Failed)
             && origin.service.is_some()
             && summary.contains(&overall)
         {
-            let own =
-                format!("{here} of the calls ({} on other {place}s)", percent(without.share()));
+            let own = format!("{here} of the calls ({elsewhere})");
             return Some(summary.replacen(&overall, &own, 1));
         }
-        let diluted = slow_share(finding.share);
-        if matches!(self.test, Test::Slower(_)) && summary.contains(&diluted) {
-            let all = percent(finding.share);
-            let own =
-                format!("is slow in {here} of the calls on this {place} ({all} of all requests)");
-            return Some(summary.replacen(&diluted, &own, 1));
+        if let (Test::Slower(_), Detail::Latency(delay)) = (&self.test, &finding.detail)
+            && summary.contains(delay.share_text.as_str())
+        {
+            let own = format!("{here} of the calls on this {place} ({elsewhere})");
+            return Some(summary.replacen(delay.share_text.as_str(), &own, 1));
         }
         Some(format!("{summary}; {here} {symptom} on this {place}"))
     }

@@ -155,7 +155,7 @@ impl Calls<'_> {
         let detail = Detail::RepeatedCalls { call: self.call, is_request, seconds };
         let mut finding = self.finding(detail, &rise.episode, &rise.hits, rise.others());
         finding.summary = format!(
-            "{} calls {} {} times instead of {} in {} of the requests, which take {} instead of {}",
+            "{} calls {} {} times instead of {} in {} of its requests, which take {} instead of {}",
             named(&finding.origin),
             self.call_name(),
             number(after),
@@ -212,7 +212,7 @@ impl Calls<'_> {
                 others.into_iter(),
             );
             finding.summary = format!(
-                "{} calls {} in {} of the requests (was {})",
+                "{} calls {} in {} of its requests (was {})",
                 named(&finding.origin),
                 self.call_name(),
                 percent(after),

@@ -7,6 +7,7 @@ use super::{
     origin,
 };
 use crate::{
+    answers::Operation,
     chart,
     requests::TraceKind,
     rise::{self, LARGE_FACTOR, Rise, Size},
@@ -257,6 +258,20 @@ impl<'a> Search<'a> {
             .then_some((share(usual), share(now)))
     }
 
+    /// Names the requests of the series, for a sentence about `origin`. A share is a part of these, and
+    /// not of the user requests that the impact counts.
+    fn requests_text(&self, origin: &Operation) -> String {
+        let mut served = self.visits.forest.operation(self.traces[0][0].operation);
+        if has_several(self.traces.iter().flatten().map(|visit| visit.operation)) {
+            served.operation.clear();
+        }
+        if served == *origin {
+            "its requests".to_owned()
+        } else {
+            format!("the requests to {}", named(&served))
+        }
+    }
+
     fn finding(&self, sample: &Sample, rise: &Rise) -> Option<Finding> {
         let (forest, times) = (self.visits.forest, &self.visits.times);
         let (delayed, callees) = self.delayed_callees(rise);
@@ -317,9 +332,11 @@ impl<'a> Search<'a> {
             }
             None => String::new(),
         };
+        let requests = self.requests_text(&origin);
+        let share_text = format!("{} of {requests}", percent(share));
         let frequency = if is_call { self.higher_frequency(rise, main) } else { None };
         let load = frequency.map_or_else(String::new, |(usual, now)| {
-            format!("; {} of the requests make this call (was {})", percent(now), percent(usual))
+            format!("; {} of {requests} make this call (was {})", percent(now), percent(usual))
         });
         let causes = frequent(rise.hits.iter().map(|&at| self.cause(&self.traces[at])));
         let is_of_other_fault = |at: usize| {
@@ -343,9 +360,8 @@ impl<'a> Search<'a> {
         votes.retain(|vote| operation(vote) == main);
         Some(Finding {
             summary: format!(
-                "{} {}: {} instead of {}{place}{load}",
+                "{} is slow in {share_text}: {} instead of {}{place}{load}",
                 named(&origin),
-                slow_share(share),
                 duration(after),
                 duration(before)
             ),
@@ -361,6 +377,7 @@ impl<'a> Search<'a> {
                 is_more_frequent: frequency.is_some(),
                 spans,
                 charted,
+                share_text,
             }),
             period: rise.episode.period,
             score: rise.episode.score,
@@ -401,8 +418,4 @@ struct Vote<'a> {
     visit: &'a Visit,
     place: Place,
     node: usize,
-}
-
-pub(crate) fn slow_share(share: f64) -> String {
-    format!("is slow in {} of the requests", percent(share))
 }

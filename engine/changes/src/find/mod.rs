@@ -11,9 +11,7 @@ mod waiting;
 
 use skein_base::{error::Result, stop};
 
-pub(crate) use self::{
-    errors::error_rates, latency::slow_share, unconsumed::backlog, waiting::WAIT_NOISE_SECONDS,
-};
+pub(crate) use self::{errors::error_rates, unconsumed::backlog, waiting::WAIT_NOISE_SECONDS};
 use crate::{
     answers::{IncidentKind, Operation, TimeSeries, Unit},
     rise::LARGE_FACTOR,
@@ -174,6 +172,8 @@ pub(crate) struct Delay {
     pub(crate) spans: Vec<usize>,
     /// The calls from which the chart is drawn, each with its seconds.
     pub(crate) charted: Vec<(usize, f64)>,
+    /// The words with which the summary states the slow share, such as `50 % of its requests`.
+    pub(crate) share_text: String,
 }
 
 impl Detail {

@@ -187,7 +187,8 @@ fn a_summary_says_how_badly_the_origin_itself_is_hit() {
         vec![span(1, "GET /", 0..millis + 9, None), query]
     });
     let summary = &changes.incidents[0].summary;
-    assert!(summary.contains("is slow in 100 % of the calls on this host ("), "{summary}");
+    let shares = "is slow in 100 % of the calls on this host (0 % on other hosts)";
+    assert!(summary.contains(shares), "{summary}");
     assert_eq!(summary.matches(" slow ").count(), 1, "{summary}");
 }
 

@@ -217,6 +217,53 @@ fn a_chart_leaves_out_the_other_faults_of_its_service() {
     }
 }
 
+/// Whether `shop-b` serves a request. It gets every other one, but none in every other half minute.
+fn is_on_slow_pod(second: u64) -> bool {
+    second % 60 < 30 && second.is_multiple_of(2)
+}
+
+#[test]
+fn the_chart_of_a_slow_pod_has_gaps_where_only_other_pods_serve() {
+    let changes = analyse(|second| {
+        let pod = if is_on_slow_pod(second) { "shop-b" } else { "shop-a" };
+        let millis = if is_on_slow_pod(second) && second >= 600 { 300 } else { 10 };
+        let mut root = span(1, "GET /", 0..millis, None);
+        root.attributes.push((Key::Resource("k8s.pod.name"), Value::Text(pod)));
+        vec![root]
+    });
+    let found = only(&changes);
+    assert_eq!((found.origin.name.as_str(), found.end), ("shop-b", None), "{found:?}");
+    assert_eq!((found.series.start, found.series.step), (START, 15), "{found:?}");
+    let seconds_of_step = |first: u64| match first {
+        0..600 => Some(0.01),
+        _ => (first..first + 15).any(is_on_slow_pod).then_some(0.3),
+    };
+    let expected: Vec<Option<f64>> = (0..870_u64).step_by(15).map(seconds_of_step).collect();
+    assert_eq!(found.series.values, expected);
+}
+
+#[test]
+fn a_slow_share_names_its_requests_and_the_impact_counts_all() {
+    for (is_in_call, words) in [
+        (false, "GET /cart in cart is slow in 50 % of its requests: "),
+        (true, "db in cart is slow in 50 % of the requests to GET /cart in cart: "),
+    ] {
+        // A fifth of the requests reach `cart`, and half of these become slow.
+        let changes = analyse(|second| {
+            if !second.is_multiple_of(5) {
+                return vec![span(1, "GET /", 0..20, None)];
+            }
+            let added = if second >= 600 && second.is_multiple_of(10) { 400 } else { 0 };
+            let call = if is_in_call { 10 + added } else { 10 };
+            let spans = [span(1, "GET /cart", 0..20 + added, None), span(2, "db", 0..call, None)];
+            spans.into_iter().map(|it| Stored { service: "cart", ..it }).collect()
+        });
+        let found = only(&changes);
+        assert!(found.summary.contains(words), "{found:?}");
+        assert_eq!((found.impact.slowed, found.impact.requests), (30, 300), "{found:?}");
+    }
+}
+
 #[test]
 fn repeated_calls_are_named_by_their_query_and_not_by_its_other_spans() {
     let changes = analyse(|second| {
