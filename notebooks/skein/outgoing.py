@@ -28,6 +28,7 @@ DERIVED = (
     "spanset",
     "critical_path_nanos",
     "weight",
+    "clock_skew_nanos",
 )
 #: Bytes of ids by column.
 ID_BYTES = {"trace_id": 16, "span_id": 8, "parent_span_id": 8}

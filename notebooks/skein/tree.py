@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from . import errors
 from .tables import Table, arrow_of
@@ -24,6 +25,7 @@ class Span:
     name: str
     service: str
     status: str
+    #: By the clock of the root, if the table has the column `clock_skew_nanos`.
     start_unix_nano: int
     duration_nanos: int
     #: None for a root.
@@ -92,6 +94,8 @@ def spans_of(table: Table) -> list[Span]:
     """Returns the spans of `table` in pre-order, with siblings and traces sorted by start time. `table` has rows of `spans`, `trace()` or `traceql()`, and
     can be a DataFrame.
 
+    Starts are corrected by the column `clock_skew_nanos`, which `SELECT *` includes. Without it, they stay as recorded.
+
     Duplicates are dropped. An orphan is treated as a root, and so is the first span of a parent cycle. Raises `InvalidRequest` if a column is missing.
     """
     spans, roots = _linked(table)
@@ -118,12 +122,14 @@ def _by_start(span: Span) -> tuple[int, str]:
 
 
 def _read(table: Table) -> Iterator[Span]:
-    found = arrow_of(table, [*_NEEDED, "status", "child_count", "weight"])
+    found = arrow_of(table, [*_NEEDED, "status", "child_count", "weight", "clock_skew_nanos"])
     missing = [name for name in _NEEDED if name not in found.column_names]
     if missing:
         raise errors.InvalidRequest(f"the table lacks {', '.join(missing)}: select them too, or all with SELECT *")
     columns = {name: found.column(name) for name in found.column_names}
     columns["start_time"] = _cast(columns, "start_time", pa.timestamp("ns", "UTC")).cast(pa.int64())
+    if "clock_skew_nanos" in columns:
+        columns["start_time"] = pc.subtract(columns["start_time"], _cast(columns, "clock_skew_nanos", pa.int64()).fill_null(0))
     # A span without an end has no duration, and pandas makes fractions of whole numbers where one is missing.
     columns["duration_nanos"] = _cast(columns, "duration_nanos", pa.int64()).fill_null(0)
     statuses = columns["status"].to_pylist() if "status" in columns else ["unset"] * found.num_rows

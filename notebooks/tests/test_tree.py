@@ -53,6 +53,14 @@ def test_the_time_that_passed_is_shared_by_what_runs() -> None:
     assert {span.span_id: passed_nanos(found)[id(span)] / MILLI for span in found} == {"a": 8, "b": 7, "c": 0, "d": 1}
 
 
+def test_a_callee_is_drawn_by_the_clock_of_the_root() -> None:
+    table = spans(("a", "", "web", "call", 0, 100), ("b", "a", "pay", "charge", 2020, 2080), ("c", "b", "pay", "select", 2030, 2040))
+    table = table.append_column("clock_skew_nanos", pa.array([0, 2000 * MILLI, 2000 * MILLI]))
+    millis = [(frame.self_nanos / MILLI, frame.passed_nanos / MILLI) for frame in skein.frames(table).values()]
+    assert millis == [(40, 100), (50, 60), (10, 10)]
+    assert [bar.get_x() for bar in skein.waterfall(table).patches] == [0, 20, 30]
+
+
 def test_a_span_without_an_end_takes_no_time() -> None:
     durations = pa.array([None, None, 30 * MILLI, 40 * MILLI, 20 * MILLI], pa.int64())
     table = SHOP.set_column(SHOP.column_names.index("duration_nanos"), "duration_nanos", durations)

@@ -191,6 +191,21 @@ def test_ids_are_sent_as_bytes() -> None:
         assert outgoing._with_bytes_of_ids(table).column("parent_span_id") == table.column("parent_span_id"), wrong
 
 
+def test_a_flame_graph_has_the_clock_skew_that_the_server_finds(server: skein.Client) -> None:
+    # The clock of the callee is two seconds ahead.
+    call = spans(
+        2,
+        parent_span_id=[None, f"{1:016x}"],
+        kind=["client", "server"],
+        start_time=[pa.scalar(START + nanos, pa.timestamp("ns")) for nanos in (0, 2_020_000_000)],
+        duration_nanos=[100_000_000, 60_000_000],
+    )
+    server.write(call)
+    for table in (server.trace(1), server.sql("SELECT * FROM spans"), server.sql("SELECT * FROM critical_path()"), server.traceql("{ }")):
+        millis = [(frame.self_nanos / 1e6, frame.passed_nanos / 1e6) for frame in skein.frames(table).values()]
+        assert millis == [(40, 100), (60, 60)]
+
+
 def test_what_a_server_ignores_is_not_sent(server: skein.Client) -> None:
     assert server.write(spans(3, root_name=["a"] * 3, critical_path_nanos=["no number"] * 3)) == 3
     assert server.write(server.sql("SELECT * FROM spans")) == 3

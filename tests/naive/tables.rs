@@ -605,6 +605,8 @@ fn a_callee_with_a_skewed_clock_is_centred_in_its_client_span() {
         [span.name.clone(), span.start.to_string()].into_iter().chain(nanos).collect()
     };
     let expected: Rows = cases.iter().map(row).collect();
+    let servers = cases.iter().filter(|(span, _)| span.kind == SERVER);
+    let of_servers: Rows = servers.map(row).map(|it| vec![it[0].clone(), it[2].clone()]).collect();
     let world = Dataset { spans: cases.into_iter().map(|(span, _)| (span, 1)).collect() };
     let query = "SELECT name, arrow_cast(start_time, 'Int64'), clock_skew_nanos, self_time_nanos, critical_path_nanos FROM span_tree('1')";
     for (name, engine) in wait(local_engines(&world)) {
@@ -614,12 +616,41 @@ fn a_callee_with_a_skewed_clock_is_centred_in_its_client_span() {
             &wait(rows(&*engine, query)),
             expected.clone(),
         );
+        for table in ["spans", "trace('1')", "traceql('{ }')", "critical_path('1')"] {
+            let query = format!("SELECT name, clock_skew_nanos FROM {table} WHERE kind = 'server'");
+            assert_rows(
+                &format!("engine {name}"),
+                &query,
+                &wait(rows(&*engine, &query)),
+                of_servers.clone(),
+            );
+        }
         assert_rows(
             &format!("engine {name}"),
             TREE,
             &wait(rows(&*engine, TREE)),
             tree(&traces(world.all())),
         );
+    }
+}
+
+#[test]
+fn a_trace_has_the_times_of_its_first_root_span() {
+    let spans = [
+        // An orphan begins first, and a child ends last.
+        example_span(1, Some(99), 1_000, 1_010),
+        example_span(2, None, 1_050, 1_150),
+        example_span(3, Some(2), 3_060, 3_100),
+        example_span(4, None, 1_200, 1_900),
+        Span { trace: 2, ..example_span(5, Some(99), 1_000, 1_030) },
+    ];
+    let world = Dataset { spans: spans.into_iter().map(|span| (span, 1)).collect() };
+    let query = "SELECT duration_nanos, arrow_cast(root_start_time, 'Int64'), root_duration_nanos FROM traces";
+    let cells = [["2100", "1050", "100"], ["30", "", ""]];
+    let expected: Rows = cells.iter().map(|row| row.map(str::to_owned).to_vec()).collect();
+    for (name, engine) in wait(local_engines(&world)) {
+        let found = wait(rows(&*engine, query));
+        assert_rows(&format!("engine {name}"), query, &found, expected.clone());
     }
 }
 

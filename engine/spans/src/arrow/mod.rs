@@ -74,7 +74,7 @@ pub const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// Columns of `SELECT *` that are computed from other columns. They are accepted and ignored, so
 /// that a query result can be sent back unchanged.
-pub const DERIVED: [&str; 10] = [
+pub const DERIVED: [&str; 11] = [
     "trace_start_time",
     "trace_duration_nanos",
     "root_service_name",
@@ -85,6 +85,7 @@ pub const DERIVED: [&str; 10] = [
     "spanset",
     "critical_path_nanos",
     "weight",
+    "clock_skew_nanos",
 ];
 
 /// The accepted columns, for error messages.

@@ -194,6 +194,8 @@ pub enum Content {
     GroupStart,
     GroupEnd,
     GroupServices,
+    /// A column of the first span without a parent id, in the trace that the row stands for.
+    OfRoot(Box<SqlColumn>),
 }
 
 mod field_text {
@@ -400,6 +402,10 @@ impl SqlColumn {
             Content::Llm(field) => return field.add_needs(needs, source),
             Content::LlmCost(_) => return needs.add_all(&LlmCalls::needs(source)),
             Content::LlmHistory => return needs.add_all(&history_needs(source)),
+            Content::OfRoot(column) => {
+                column.add_needs(needs, source);
+                &[Column::ParentSpanId, Column::ParentDistance]
+            }
             Content::GroupErrors => &[Column::StatusCode],
             Content::GroupStart => &[Column::TraceStart, Column::StartOffset],
             Content::GroupEnd => &[Column::TraceStart, Column::StartOffset, Column::Duration],

@@ -47,6 +47,7 @@ static SPAN_COLUMNS: LazyLock<Vec<SqlColumn>> = LazyLock::new(|| {
         column("self_time_nanos", Int, Content::SelfTime, false),
         column("is_entry", Bool, Content::Entry, false),
         SqlColumn::weight(),
+        column("clock_skew_nanos", Int, Content::ClockSkew, false),
     ]
 });
 
@@ -54,6 +55,10 @@ static SPAN_COLUMNS: LazyLock<Vec<SqlColumn>> = LazyLock::new(|| {
 pub fn trace_columns() -> Vec<SqlColumn> {
     let column = SqlColumn::new;
     let intrinsic = |intrinsic| Content::Field(FieldRef::Intrinsic(intrinsic));
+    let of_root = |name: &'static str, kind: SqlType, content: Content| {
+        let of_span = SqlColumn::new(name, kind, content, true);
+        SqlColumn::new(name, kind, Content::OfRoot(Box::new(of_span)), true)
+    };
     vec![
         column("trace_id", SqlType::Dictionary, Content::TraceId, false),
         column("root_service_name", SqlType::Dictionary, intrinsic(Intrinsic::RootService), true),
@@ -64,6 +69,8 @@ pub fn trace_columns() -> Vec<SqlColumn> {
         column("error_count", SqlType::Int, Content::GroupErrors, false),
         column("services", SqlType::TextList, Content::GroupServices, false),
         SqlColumn::weight(),
+        of_root("root_start_time", SqlType::Time, Content::StartTime),
+        of_root("root_duration_nanos", SqlType::Int, intrinsic(Intrinsic::Duration)),
     ]
 }
 
@@ -165,7 +172,7 @@ pub fn tree_columns() -> Vec<SqlColumn> {
     columns.extend(of_spans(&["name", "kind", "status", "start_time", "duration_nanos"]));
     columns.extend(of_spans(&["self_time_nanos"]));
     columns.extend([SqlColumn::critical_path(), SqlColumn::weight()]);
-    columns.push(column("clock_skew_nanos", SqlType::Int, Content::ClockSkew, false));
+    columns.extend(of_spans(&["clock_skew_nanos"]));
     columns
 }
 

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use arrow::{
-    array::{Array, ArrayRef, Float64Array, Int64Array, TimestampNanosecondArray},
+    array::{Array, ArrayRef, Float64Array, Int64Array, TimestampNanosecondArray, UInt32Array},
     buffer::NullBuffer,
+    compute::take,
 };
 use skein_base::error::{Error, Result};
 use skein_eval::{
@@ -124,6 +125,10 @@ impl SqlColumn {
             Content::LlmHistory => return selection.llm_histories().cloned(),
             Content::GroupServices => {
                 return selection.groups()?.service_lists(frame, &selection.rows(frame.len()));
+            }
+            Content::OfRoot(column) => {
+                let all = column.values(frame, group, &Selection::of(None))?;
+                take(&all, &roots(frame, selection.groups()?)?, None)?
             }
             Content::GroupSpans
             | Content::GroupErrors
@@ -284,6 +289,18 @@ fn known_times(nanos: impl IntoIterator<Item = i64>) -> ArrayRef {
     let nanos: Vec<i64> = nanos.into_iter().collect();
     let known = nanos.contains(&0).then(|| nanos.iter().map(|&nanos| nanos != 0).collect());
     Arc::new(TimestampNanosecondArray::new(nanos.into(), known).with_timezone(UTC))
+}
+
+/// Returns the first span without a parent id of each group, in the row that stands for the group.
+fn roots(frame: &Frame, groups: &Groups) -> Result<UInt32Array> {
+    let distances = frame.small_ints(Column::ParentDistance)?;
+    // Only a span whose parent is not in the trace has a value here.
+    let absent_parents = frame.ints(Column::ParentSpanId)?;
+    let rows = groups.fold(-1, |root, row| {
+        let is_root = distances.value(row) <= 0 && absent_parents.is_null(row);
+        if root < 0 && is_root { row as i64 } else { root }
+    });
+    Ok(rows.into_iter().map(|row| u32::try_from(row).ok()).collect())
 }
 
 fn parent_ids(frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
