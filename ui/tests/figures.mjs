@@ -309,6 +309,64 @@ test("a comparison keeps calls apart by the targets that both traces have, and a
   await page.locator(".graph .service", { hasText: /ledger40 ms/ }).waitFor();
 });
 
+test("Why? on an incident leaves out the extra time of a concurrent one", async () => {
+  const first = START - 120 * MINUTE;
+  // From the same second on, `orders` takes 200 ms more by itself, and the `stock` that it calls 700 ms more.
+  const order = (second) => {
+    const own = second < 200 ? 20 : 220;
+    const stock = second < 200 ? 10 : 710;
+    const spans = [
+      { parent: -1, service: "orders", name: "order", kind: SERVER, start: 0, end: own + stock },
+      { parent: 0, service: "stock", name: "reserve", kind: SERVER, start: 5, end: 5 + stock },
+    ];
+    return { start: first + second * 1000, spans };
+  };
+  const orders = Array.from({ length: 300 }, (_, second) => order(second));
+  await send(server.receiver, [otlp(roll, orders)]);
+  for (const [service, expected] of [
+    ["orders", "200 ms more in orderin orders220 ms20 ms"],
+    ["stock", "700 ms more in reservein stock710 ms10 ms"],
+  ]) {
+    await page.goto(`${proxy.url}/ui/?from=${first}&to=${first + 5 * MINUTE}`);
+    await page.getByRole("link", { name: `Why? ${service}` }).click();
+    const steps = page.getByRole("region", { name: "Extra time" }).getByRole("listitem");
+    await steps.first().waitFor();
+    assert.deepEqual(await steps.allTextContents(), [expected]);
+  }
+});
+
+test("a trace has the same duration in Search as on its page, whatever the clock of its callee", async () => {
+  const first = START - 100 * MINUTE;
+  const trace = (millis, skew) => ({
+    start: first + MINUTE,
+    traceId: roll.hex(32),
+    spans: [
+      { parent: -1, service: "till", name: "pay", kind: SERVER, start: 0, end: millis },
+      { parent: 0, service: "till", name: "POST", kind: CLIENT, start: 10, end: 90 },
+      { parent: 1, service: "vault", name: "debit", kind: SERVER, start: 20 + skew, end: 80 + skew },
+    ],
+  });
+  const rooted = [trace(400, 0), ...[2000, -3000, 2000, 2000, 2000].map((skew) => trace(100, skew))];
+  const rootless = { ...trace(100, 5000), hasRoot: false };
+  // The first trace also has an orphan, which begins before its root.
+  const orphan = { ...trace(100, 0), start: first + MINUTE - 500, traceId: rooted[0].traceId, hasRoot: false };
+  await send(server.receiver, [otlp(roll, [...rooted, rootless, orphan])]);
+  const search = new URLSearchParams({ from: first, to: first + 2 * MINUTE, q: '{ name = "debit" }', as: "traces" });
+  await page.goto(`${proxy.url}/ui/search?${search}`);
+  const [longest, ...rows] = await rowsOf("Traces");
+  assert.equal(longest.Name.text, "(no root span; duration includes any clock skew)");
+  assert.deepEqual(
+    rows.map((row) => row.Duration.text),
+    rooted.map(({ spans }) => `${spans[0].end} ms`),
+  );
+  assert.equal(new Set(rows.map((row) => row.Start.text)).size, 1);
+  for (const row of rows.slice(0, 2)) {
+    await page.goto(proxy.url + row.Name.href);
+    assert.equal(await page.locator(".facts b").first().textContent(), row.Duration.text);
+    await page.getByText(/^Median trace, at .*: 100 ms/).waitFor();
+  }
+});
+
 test("a map whose connection is cut shows no figures, and the true ones after a retry", async () => {
   const cut = (bytes, answer) => answer.write(bytes.subarray(0, -100), () => answer.destroy());
   proxy.intercept = (statement) => (statement.includes("dependency_graph") ? cut : delayed);

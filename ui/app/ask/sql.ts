@@ -22,6 +22,16 @@ export function within({ from, to }: Range): string {
   return `${time(from)}, ${time(to)}`;
 }
 
+/**
+ * The rows of `traces` that begin in a range. Their start and duration are those of the root span, as on the page of a
+ * trace: clock skew stretches the whole trace, but not a span. Without a root span, they are those of the whole trace.
+ */
+export function tracesByRoot({ from, to }: Range): string {
+  return `(SELECT trace_id, root_service_name, root_name, coalesce(root_start_time, start_time) AS start_time,
+    coalesce(root_duration_nanos, duration_nanos) AS duration_nanos, span_count, error_count, weight
+  FROM traces WHERE start_time >= ${time(from)} AND start_time < ${time(to)})`;
+}
+
 /** The number of spans or traces that the rows stand for. In downsampled blocks, one row stands for several. */
 export function weighted(condition?: string): string {
   return `round(coalesce(sum(weight)${condition ? ` FILTER (WHERE ${condition})` : ""}, 0))::BIGINT`;

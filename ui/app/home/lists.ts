@@ -4,7 +4,7 @@
 import { type Row, sql } from "../ask/api.ts";
 import { CODE, codeOf, eventText, explainingEvents, synonymsOf } from "../ask/errors.ts";
 import type { Term } from "../ask/rewrite.ts";
-import { text, time, weighted, within } from "../ask/sql.ts";
+import { text, time, tracesByRoot, weighted, within } from "../ask/sql.ts";
 import { equalsUntyped } from "../ask/traceql.ts";
 import type { Range } from "../time.ts";
 import { isVague } from "./names.ts";
@@ -34,17 +34,13 @@ export interface SlowTrace {
 /**
  * A root operation gets one place per ten of its traces, and at least two. So an outage can fill the list, but a rare
  * batch job cannot. Nor can traces of a single span, such as long polls.
- *
- * A trace counts with the duration of its root span, because clock skew stretches that of the whole trace.
  */
-export async function slowest({ from, to }: Range, signal: AbortSignal): Promise<SlowTrace[]> {
-  const inRange = `start_time >= ${time(from)} AND start_time < ${time(to)}`;
+export async function slowest(range: Range, signal: AbortSignal): Promise<SlowTrace[]> {
   const rows = await sql(
-    `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, coalesce(root_nanos, duration_nanos) AS nanos,
-       row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY coalesce(root_nanos, duration_nanos) DESC NULLS LAST, trace_id) AS nth,
+    `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, duration_nanos AS nanos,
+       row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id) AS nth,
        count(CASE WHEN span_count > 1 THEN weight END) OVER (PARTITION BY root_service_name, root_name) / 10.0 AS places
-       FROM traces LEFT JOIN (SELECT trace_id AS root_trace, max(duration_nanos) AS root_nanos FROM spans
-         WHERE parent_span_id IS NULL AND ${inRange} GROUP BY 1) roots ON trace_id = root_trace WHERE ${inRange})
+       FROM ${tracesByRoot(range)})
      ORDER BY nth > 2 AND nth > places, nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
     signal,
   );

@@ -4,7 +4,7 @@
 import { seconds } from "../ask/analysis.ts";
 import { sql, sqlRows } from "../ask/api.ts";
 import { rewrite, type Term } from "../ask/rewrite.ts";
-import { name, text, time, within as times, weighted } from "../ask/sql.ts";
+import { name, text, time, within as times, tracesByRoot, weighted } from "../ask/sql.ts";
 import type { Order } from "../parts/table.tsx";
 import type { Range } from "../time.ts";
 import { columnOf } from "./complete.ts";
@@ -23,19 +23,25 @@ export interface Box {
   longest: number;
   /** Only spans with errors are selected. */
   isError?: boolean;
+  /** The selected spans are those of an incident. */
+  isIncident?: boolean;
 }
 
 const ERROR = ",error";
+const INCIDENT = ",incident";
 
 /** The value of `sel` that selects all matches. They are compared with similar traces that do not match. */
 export const ALL_SELECTED = "all";
 
 export function parseBox(value = ""): Box | null {
-  const isError = value.endsWith(ERROR);
-  const numbers = (isError ? value.slice(0, -ERROR.length) : value).split(",").map(Number);
+  const isError = value.includes(ERROR);
+  const isIncident = value.includes(INCIDENT);
+  const numbers = value.replace(ERROR, "").replace(INCIDENT, "").split(",").map(Number);
   if (numbers.length !== 4 || !numbers.every((number) => Number.isFinite(number) && number >= 0)) return null;
   const [from, to, shortest, longest] = numbers;
-  return from < to && shortest < longest ? { from, to, shortest, longest, isError } : null;
+  return from < to && shortest < longest
+    ? { from, to, shortest, longest, isError, ...(isIncident && { isIncident }) }
+    : null;
 }
 
 /** The part of a selection that lies in the time of the search; null if there is none. */
@@ -44,8 +50,10 @@ export function within(box: Box | null, { from, to }: Range): Box | null {
   return part && part.from < part.to ? part : null;
 }
 
-export function printBox({ from, to, shortest, longest, isError }: Box): string {
-  return [from, to, shortest, longest].map(Math.round).join(",") + (isError ? ERROR : "");
+export function printBox({ from, to, shortest, longest, isError, isIncident }: Box): string {
+  return (
+    [from, to, shortest, longest].map(Math.round).join(",") + (isError ? ERROR : "") + (isIncident ? INCIDENT : "")
+  );
 }
 
 export function isInBox(box: Box, ms: number, nanos: number, isError: boolean): boolean {
@@ -218,8 +226,8 @@ export async function tracesStatement(
   const from = typeof row?.earliest === "number" ? row.earliest - 1 : range.from;
   const columns = "trace_id, root_service_name, root_name, start_time, duration_nanos, span_count, error_count";
   const direction = order.isDescending ? "DESC" : "ASC";
-  return `SELECT ${columns} FROM traces WHERE start_time >= ${time(from)} AND start_time < ${time(range.to)}
-  AND trace_id IN (SELECT trace_id FROM ${selected(query, range, box)})
+  return `SELECT ${columns} FROM ${tracesByRoot({ from, to: range.to })}
+WHERE trace_id IN (SELECT trace_id FROM ${selected(query, range, box)})
 ORDER BY ${name(order.column)} ${direction} NULLS LAST, trace_id LIMIT ${limit}`;
 }
 

@@ -115,7 +115,8 @@ export function ExtraTime({ query, range, box }: { query: string; range: Range; 
         ))}
       </ul>
       <p class="measure quiet">
-        Mean time per trace on the critical path, excluding child spans{data.isSampled && ", from a sample"}.
+        Mean time per trace on the critical path{box.isIncident && " in the incident's spans"}, excluding child spans
+        {data.isSampled && ", from a sample"}.
       </p>
     </section>
   );

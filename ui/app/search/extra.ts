@@ -52,15 +52,21 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
   );
   const ofCall = (column: string) => `CASE WHEN kind = 'client' THEN ${column} END`;
   const mean = (side: number) => `coalesce(sum(nanos * share) FILTER (WHERE side = ${side}), 0)`;
+  const inSample = `trace_id IN (${traces.map(([id]) => id).join(", ")})`;
+  // The server has named the spans in which an incident arises. Other steps of their traces may be slow because of
+  // another incident, so these count with their usual time.
+  const ofIncident = `SELECT trace_id AS own_trace, span_id AS own_span FROM ${matches(query, range)} WHERE ${inSample}`;
+  const joinOwn = box.isIncident ? `LEFT JOIN (${ofIncident}) own ON trace_id = own_trace AND span_id = own_span` : "";
+  const selected = box.isIncident ? `CASE WHEN count(own_span) > 0 THEN ${mean(0)} ELSE ${mean(1)} END` : mean(0);
   const rows = await sql(
     `WITH sample (id, side, share) AS (VALUES ${traces.map((trace) => `(${trace.join(", ")})`).join(", ")}),
      path AS (
-       SELECT trace_id, "resource.service.name" AS service, name, critical_path_nanos AS nanos,
+       SELECT trace_id, span_id, "resource.service.name" AS service, name, critical_path_nanos AS nanos,
          ${ofCall(TARGET)} AS target, ${ofCall(PORT)} AS port
-       FROM critical_path(NULL, ${within(range)}) WHERE trace_id IN (${traces.map(([id]) => id).join(", ")})),
+       FROM critical_path(NULL, ${within(range)}) WHERE ${inSample}),
      steps AS (
-       SELECT service, name, target, port, ${mean(0)} AS selected, ${mean(1)} AS others
-       FROM path JOIN sample ON trace_id = id GROUP BY 1, 2, 3, 4)
+       SELECT service, name, target, port, ${selected} AS selected, ${mean(1)} AS others
+       FROM path JOIN sample ON trace_id = id ${joinOwn} GROUP BY 1, 2, 3, 4)
      SELECT *, sum(selected) OVER () AS total, sum(others) OVER () AS usual FROM steps
      ORDER BY selected - others DESC LIMIT ${OPERATIONS_MAX}`,
     signal,

@@ -29,7 +29,7 @@ async function withBaseline(q: string, during: string, signal: AbortSignal): Pro
   const [from, to] = during.split(",").map(Number);
   const { baseline, shortestNanos } = symptom;
   const box = { from, to, shortest: shortestNanos ?? 0, longest: LONGEST, isError: shortestNanos === null };
-  return { q: baseline, sel: printBox(box), during: "", as: "" };
+  return { q: baseline, sel: printBox({ ...box, isIncident: true }), during: "", as: "" };
 }
 
 async function resolved(params: Params, range: Range, signal: AbortSignal): Promise<Params> {

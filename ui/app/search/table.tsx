@@ -20,6 +20,8 @@ import { countIn } from "./selection.tsx";
 
 const FIRST_ROWS = 50;
 const MORE_ROWS = 200;
+/** The page of such a trace corrects its duration for clock skew. The list cannot. */
+const NO_ROOT = "(no root span; duration includes any clock skew)";
 /** The most rows that the table loads. For more, the reader can save a file. */
 export const ROWS_MAX = 100_000;
 
@@ -152,7 +154,7 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
     start,
     length,
     plain("root_service_name", "Service", { kind: "owner" }),
-    plain("root_name", "Name", { cell: (row) => link(row, row.root_name) }),
+    plain("root_name", "Name", { cell: (row) => link(row, row.root_name ?? NO_ROOT) }),
     plain("span_count", "Spans", { isNumber: true }),
     plain("error_count", "Errors", {
       isNumber: true,

@@ -142,6 +142,19 @@ export class Spans {
     return this.start[span] + this.duration[span];
   }
 
+  /** The first span without a parent. An orphan can begin before it. */
+  root(): number | undefined {
+    const orphans = new Set(this.orphans);
+    for (let span = 0; span < this.length; span++) if (this.depth[span] === 0 && !orphans.has(span)) return span;
+    return undefined;
+  }
+
+  /** The duration of the root span, or of the whole trace if the root is missing. */
+  rootNanos(): number {
+    const root = this.root();
+    return root === undefined ? this.to - this.from : this.duration[root];
+  }
+
   /** The start of a span according to its own host's clock. */
   recordedStart(span: number): number {
     return this.start[span] + this.skew[span];

@@ -30,7 +30,7 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
   const services = spans.services.all.filter((service) => service !== "").length;
   const whole = spans.to - spans.from;
   // The heading names the root, and other spans may run on after it has responded.
-  const nanos = spans.orphans.includes(0) ? whole : spans.duration[0];
+  const nanos = spans.rootNanos();
   const { errors, errorsOnPath } = headline;
   const where =
     errorsOnPath === 0
@@ -42,7 +42,7 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
     <>
       <div class="hd">
         <Back />
-        <h1 title={spans.labels(0)[1]}>{titleOf(spans)}</h1>
+        <h1 title={spans.labels(spans.root() ?? 0)[1]}>{titleOf(spans)}</h1>
         <ul class="facts">
           <li>
             <b>{duration(nanos)}</b>
@@ -97,9 +97,10 @@ export function Summary({ id, spans, headline, broken }: Loaded) {
 
 /** The name of the trace: that of its root, or of the first span below it that says more. */
 export function titleOf(spans: Spans): string {
-  let named = 0;
+  const root = spans.root() ?? 0;
+  let named = root;
   while (named < spans.length && isVague(spans.nameOf(named))) named++;
-  return spans.labels(named < spans.length ? named : 0)[1];
+  return spans.labels(named < spans.length ? named : root)[1];
 }
 
 const STILL_MS = 30_000;

@@ -1,7 +1,7 @@
 // Compared with a typical trace: the median trace with the same root, and where this one differs from it.
 
 import { sql } from "../ask/api.ts";
-import { percentile, text, time } from "../ask/sql.ts";
+import { percentile, text, tracesByRoot } from "../ask/sql.ts";
 import { useLoad } from "../parts/load.tsx";
 import { Name } from "../parts/name.tsx";
 import { place, step } from "../place.ts";
@@ -26,8 +26,9 @@ interface Usual {
 }
 
 async function findUsual(traceId: string, spans: Spans, start: number, signal: AbortSignal): Promise<Usual | null> {
-  const alike = `FROM traces WHERE root_service_name = ${text(spans.serviceOf(0))} AND root_name = ${text(spans.nameOf(0))}
-    AND start_time >= ${time(start - HOUR_MS)} AND start_time < ${time(start + HOUR_MS)} AND trace_id <> ${text(traceId)}`;
+  const root = spans.root() ?? 0;
+  const alike = `FROM ${tracesByRoot({ from: start - HOUR_MS, to: start + HOUR_MS })} WHERE trace_id <> ${text(traceId)}
+    AND root_service_name = ${text(spans.serviceOf(root))} AND root_name = ${text(spans.nameOf(root))}`;
   const [sum] = await sql(`SELECT count(*) AS traces, ${percentile("duration_nanos", 0.5)} AS median ${alike}`, signal);
   if (Number(sum.traces) < TRACES_MIN) return null;
   const [usual] = await sql(
@@ -37,7 +38,7 @@ async function findUsual(traceId: string, spans: Spans, start: number, signal: A
   );
   if (!usual) return null;
   const found = { trace: String(usual.trace_id), start: Number(usual.start_time), nanos: Number(usual.duration_nanos) };
-  if (Math.abs(spans.to - spans.from - found.nanos) < SHARE_MIN * found.nanos) return found;
+  if (Math.abs(spans.rootNanos() - found.nanos) < SHARE_MIN * found.nanos) return found;
   const { pairs, apart } = await causesOf({ id: traceId, other: found.trace }, signal);
   return { ...found, causes: pairs.filter(({ longer }) => Math.abs(longer) > SHARE_MIN * apart).slice(0, NAMED) };
 }
