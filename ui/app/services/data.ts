@@ -40,10 +40,11 @@ export function graphStatement(query: string, range: Range, columns = `${COUNTS}
   return `SELECT ${columns}\nFROM dependency_graph(${query ? text(query) : "NULL"}, ${within(range)})`;
 }
 
-/** Returns all edges between services, and one more than the most edges to peers. */
-function edgeRows(query: string, range: Range, columns: string, signal: AbortSignal): Promise<Row[]> {
+/** Returns all edges between services, and one more than the most edges to peers. Those of `service` come first. */
+function edgeRows(query: string, range: Range, columns: string, signal: AbortSignal, service?: string): Promise<Row[]> {
   const isPeer = "connection_type IN ('database', 'virtual_node')";
-  const rank = `row_number() OVER (PARTITION BY ${isPeer} ORDER BY errors DESC, calls DESC, client, server) AS place`;
+  const own = service === undefined ? "" : `client = ${text(service)} DESC, `;
+  const rank = `row_number() OVER (PARTITION BY ${isPeer} ORDER BY ${own}errors DESC, calls DESC, client, server) AS place`;
   const ranked = graphStatement(query, range, `${columns}, query, failed_query, ${rank}`);
   return sql(`SELECT * FROM (${ranked}) WHERE NOT (${isPeer}) OR place <= ${PEERS_MAX + 1} ORDER BY 1, 2, 3`, signal);
 }
@@ -76,22 +77,24 @@ function pairsOf(rows: Row[]): Pair[] {
 }
 
 /** All edges of the service map. `warning` says if some are missing, or if latencies cover only a part of the time. */
-export async function edgesOf(query: string, range: Range, signal: AbortSignal, isSmall = Boolean(query)) {
+export async function edgesOf(query: string, range: Range, signal: AbortSignal, service?: string) {
+  const isSmall = Boolean(query) || service !== undefined;
   const counted = isSmall ? undefined : await volume(range, signal);
   const part = counted && counted.spans > SCANNED_MAX ? latestPart(counted, SCANNED_MAX) : undefined;
   const [timed, totals] = await Promise.all([
-    edgeRows(query, part ?? range, `${COUNTS}, ${LATENCIES}`, signal),
+    edgeRows(query, part ?? range, `${COUNTS}, ${LATENCIES}`, signal, service),
     part && edgeRows(query, range, COUNTS, signal),
   ]);
   const edgeOf = (row: Row) => JSON.stringify([row.client, row.server, row.connection_type]);
   const latencies = new Map(timed.map((row) => [edgeOf(row), row]));
   const rows = totals?.map((row) => ({ ...latencies.get(edgeOf(row)), ...row })) ?? timed;
-  const kept = rows.filter((row) => !TYPES[String(row.connection_type)] || Number(row.place) <= PEERS_MAX);
+  const isKept = (row: Row) => !TYPES[String(row.connection_type)] || Number(row.place) <= PEERS_MAX;
+  const isCut = rows.some((row) => !isKept(row) && (service === undefined || row.client === service));
   const warnings = [
     part && `Latencies cover ${duration((part.to - part.from) * 1e6)} of the latest calls.`,
-    kept.length < rows.length && `Showing the ${PEERS_MAX} database and host edges with the most errors and calls.`,
+    isCut && `Showing the ${PEERS_MAX} database and host edges with the most errors and calls.`,
   ];
-  return { edges: pairsOf(kept), warning: warnings.filter(Boolean).join(" ") };
+  return { edges: pairsOf(rows.filter(isKept)), warning: warnings.filter(Boolean).join(" ") };
 }
 
 /** The edges between the services of one trace. */

@@ -130,7 +130,7 @@ function Versions({ source, service }: Props) {
 function Dependencies({ source, service, incidents }: Props & { incidents: Incident[] }) {
   const place = usePlace();
   // A trace filter would lose the consumers of this service's messages, which are in other traces.
-  const load = useLoad((signal) => edgesOf("", source.part, signal, true), [source]);
+  const load = useLoad((signal) => edgesOf("", source.part, signal, service), [source]);
   const edges = load.data?.edges.filter(({ client, server }) => client === service || server === service) ?? [];
   const choose = (name: string) => {
     const isDependency = edges.some(({ server, dependency }) => dependency && server === name);
