@@ -295,7 +295,11 @@ fn a_refresh_sees_deletions_masks_and_retention() {
         assert!(shop.shows_secret().await);
 
         shop.hide(Action::Delete, 50..60).await;
-        let mask = Action::Mask { attributes: Vec::new(), pattern: Some(SECRET.to_owned()) };
+        let mask = Action::Mask {
+            attributes: Vec::new(),
+            pattern: Some(SECRET.to_owned()),
+            detectors: Vec::new(),
+        };
         shop.hide(mask, LEAKY..LEAKY + 1).await;
         shop.check("hidden").await;
         assert!(!shop.shows_secret().await);
