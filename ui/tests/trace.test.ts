@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Found } from "../app/ask/otlp.ts";
-import { lonely } from "../app/parts/line.tsx";
+import { pathOf } from "../app/parts/line.tsx";
 import { headlineOf } from "../app/trace/headline.ts";
 import { compared } from "../app/trace/panel.tsx";
 import { Rows } from "../app/trace/rows.ts";
@@ -247,9 +247,10 @@ test("alike spans show the statements in which they differ, the most frequent fi
   assert.deepEqual(different(["a", "b", "c", "d", "d"]), [["db.statement", "4 values, such as d"]]);
 });
 
-test("a value between two gaps is a point", () => {
-  assert.deepEqual(lonely([7, 0, 0, 0, 0, 0, 5, 0, 5, 0, 0, 0, 0, 0, 3]), [0, 14]);
-  assert.deepEqual(lonely([0, 0, 2]), [2]);
-  assert.deepEqual(lonely([0, 0]), []);
-  assert.deepEqual(lonely([1, 0, 1, 1], 1), [0]);
+test("a small line ends at each step without a value, and a value between two gaps is a dot", () => {
+  const gap = Number.NaN;
+  assert.deepEqual(pathOf([4, 2, gap, 0, 1]), { line: "M0 0.0L1 50.0M3 100.0L4 75.0", dots: "" });
+  assert.equal(pathOf([4, gap, 2, gap, gap, 1]).dots, "M0 0.0h.01M2 50.0h.01M5 75.0h.01");
+  assert.equal(pathOf([4, 2, 1, 0], 1, 3).line, "M1 50.0L2 75.0");
+  assert.deepEqual(pathOf([gap, gap]), { line: "", dots: "" });
 });

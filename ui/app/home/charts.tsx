@@ -13,11 +13,11 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   const { services, stepMs } = table;
   const sum = (of: (service: Service) => number) => services.reduce((sum, service) => sum + of(service), 0);
   const calls = services[0].callsOverTime.map((_, at) => sum(({ callsOverTime }) => callsOverTime[at]));
-  const shares = calls.map((calls, at) => sum(({ errorsOverTime }) => errorsOverTime[at]) / Math.max(1, calls));
+  const shares = calls.map((calls, at) => sum(({ errorsOverTime }) => errorsOverTime[at]) / calls);
   const { overall } = services[0];
   const [slow] = services;
   const chart = (title: string, value: string, note: string, line: ChartLine) => {
-    const { values, show, marked, kind, hasGaps, grid = table.grid } = line;
+    const { values, show, marked, kind, grid = table.grid } = line;
     const marks = timeMarks(grid, MARKS, utc);
     const most = Math.max(...values.filter(Number.isFinite));
     // A value stands in the middle of its step.
@@ -29,13 +29,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
         </p>
         <div class="plot-area" style={{ paddingInline }}>
           <span class="quiet">{most > 0 && show(most)}</span>
-          <Line
-            values={values}
-            marked={marked}
-            kind={kind}
-            label={`${title} over time, at most ${show(most)}`}
-            hasGaps={hasGaps}
-          />
+          <Line values={values} marked={marked} kind={kind} label={`${title} over time, at most ${show(most)}`} />
         </div>
         <p class="times quiet">
           {marks.map((mark) => (
@@ -52,7 +46,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
     const incident = incidents.find(({ kind }) => kinds.includes(kind));
     const measure = incident && measureOf(incident);
     if (!measure) return undefined;
-    const note = `during the ${incident.end === null ? "" : "ended "}incident · ${measuredText(incident)}`;
+    const note = `${measuredText(incident)} · during the ${incident.end === null ? "" : "ended "}incident`;
     return chart(measure.name, measure.show(incident.after), note, measure);
   };
   const receivers = services.length === 1 ? "to 1 service" : `to ${count(services.length)} services`;
@@ -75,7 +69,6 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
           {
             values: slow.p95OverTime,
             show: duration,
-            hasGaps: true,
           },
         )}
     </section>
@@ -85,5 +78,4 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
 interface ChartLine extends Partial<Measure> {
   values: number[];
   show: (value: number) => string;
-  hasGaps?: boolean;
 }

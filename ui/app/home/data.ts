@@ -47,6 +47,7 @@ export interface Service extends Totals {
   /** Per step. */
   callsOverTime: number[];
   errorsOverTime: number[];
+  /** NaN in a step without requests. */
   p95OverTime: number[];
 }
 
@@ -275,14 +276,14 @@ export async function services(plan: Plan, signal: AbortSignal, name?: QueryName
   const asked = statements(plan).map((statement, at) => sql(statement, signal, at === 0 ? name : undefined));
   const rows = (await Promise.all(asked)).flat();
   const [totals, steps] = [rows.filter(({ time }) => !time), rows.filter(({ time }) => time)];
-  const zeros = () => new Array<number>((plan.grid.to - plan.grid.from) / plan.stepMs).fill(0);
+  const filled = (value: number) => new Array<number>((plan.grid.to - plan.grid.from) / plan.stepMs).fill(value);
   const all = totals.map(
     (row): Service => ({
       ...totalsOf(row),
       overall: { perSecond: Number(row.overall_per_second), errorRatio: Number(row.overall_error_ratio) },
-      callsOverTime: zeros(),
-      errorsOverTime: zeros(),
-      p95OverTime: zeros(),
+      callsOverTime: filled(0),
+      errorsOverTime: filled(0),
+      p95OverTime: filled(Number.NaN),
     }),
   );
   const byName = new Map(all.map((service) => [service.name, service]));
@@ -292,7 +293,7 @@ export async function services(plan: Plan, signal: AbortSignal, name?: QueryName
     if (service?.callsOverTime[at] === undefined) continue;
     service.callsOverTime[at] = Number(row.calls);
     service.errorsOverTime[at] = Number(row.errors);
-    service.p95OverTime[at] = Number(row.p95_nanos);
+    service.p95OverTime[at] = Number(row.p95_nanos ?? Number.NaN);
   }
   return all.sort((a, b) => b.calls * b.p50 - a.calls * a.p50 || a.name.localeCompare(b.name));
 }

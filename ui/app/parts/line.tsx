@@ -7,44 +7,27 @@ interface Props {
   marked?: [number, number];
   kind?: "slower" | "errors";
   label?: string;
-  /** True if 0 means that there is no value, such as a duration where no request ran. */
-  hasGaps?: boolean;
 }
 
 const HEIGHT = 100;
-/** With `hasGaps`, values that are further apart are not joined. Otherwise only neighbours are. */
-const GAP_MAX = 4;
 
-function height(value: number, most: number): string {
-  return (HEIGHT * (1 - value / most)).toFixed(1);
-}
-
-/** The places of values between two gaps. No line goes through them, so they are drawn as points. */
-export function lonely(values: number[], reach = GAP_MAX): number[] {
-  const places = values.flatMap((value, at) => (value === 0 ? [] : [at]));
-  return places.filter(
-    (at, number) => ![places[number - 1], places[number + 1]].some((other) => Math.abs(other - at) <= reach),
-  );
-}
-
-export function Line({ values, marked, kind = "slower", label, hasGaps = false }: Props) {
+/** Returns the path through the values from the place `from` to before `to`. A value between two gaps is a dot. */
+export function pathOf(values: number[], from = 0, to = values.length): { line: string; dots: string } {
   const most = Math.max(...values.filter(Number.isFinite), Number.MIN_VALUE);
-  const isGap = (value: number) => Number.isNaN(value) || (hasGaps && value === 0);
-  const reach = hasGaps ? GAP_MAX : 1;
-  const path = (from: number, to: number) => {
-    let text = "";
-    let last = Number.NEGATIVE_INFINITY;
-    for (let at = from; at < Math.min(to, values.length); at++) {
-      if (isGap(values[at])) continue;
-      text += `${at - last > reach ? "M" : "L"}${at} ${height(values[at], most)}`;
-      last = at;
-    }
-    return text;
-  };
-  const alone = lonely(
-    values.map((value) => (isGap(value) ? 0 : 1)),
-    reach,
-  );
+  const has = (at: number) => Number.isFinite(values[at]);
+  let line = "";
+  let dots = "";
+  for (let at = from; at < to; at++) {
+    if (!has(at)) continue;
+    const point = `${at} ${(HEIGHT * (1 - values[at] / most)).toFixed(1)}`;
+    line += `${at > from && has(at - 1) ? "L" : "M"}${point}`;
+    if (!has(at - 1) && !has(at + 1)) dots += `M${point}h.01`;
+  }
+  return { line, dots };
+}
+
+export function Line({ values, marked, kind = "slower", label }: Props) {
+  const { line, dots } = pathOf(values);
   return (
     <svg
       class="line"
@@ -54,11 +37,9 @@ export function Line({ values, marked, kind = "slower", label, hasGaps = false }
       aria-label={label}
       aria-hidden={label ? undefined : "true"}
     >
-      <path d={path(0, values.length)} />
-      {alone.length > 0 && (
-        <path class="points" d={alone.map((at) => `M${at} ${height(values[at], most)}h.01`).join("")} />
-      )}
-      {marked && <path class={kind} d={path(Math.max(0, marked[0] - 1), marked[1] + 1)} />}
+      <path d={line} />
+      {dots && <path class="points" d={dots} />}
+      {marked && <path class={kind} d={pathOf(values, marked[0] - 1, marked[1] + 1).line} />}
     </svg>
   );
 }

@@ -132,7 +132,7 @@ function Charts({
     <div class="service-charts">
       {chart("Requests per second", plain, (group, at) => (1000 * group.callsOverTime[at]) / stepMs)}
       {chart("Error rate", percent, (group, at) => group.errorsOverTime[at] / group.callsOverTime[at])}
-      {chart(isExact ? "p95 duration" : "≈ p95 duration", duration, (group, at) => group.p95OverTime[at] || Number.NaN)}
+      {chart(isExact ? "p95 duration" : "≈ p95 duration", duration, (group, at) => group.p95OverTime[at])}
     </div>
   );
 }
