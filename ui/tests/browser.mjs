@@ -337,10 +337,12 @@ test("on call: an incident shows its impact, measure and release, and Why? keeps
   await page.getByRole("img", { name: "Errors over time, at most 50 %" }).waitFor();
   await incident.getByRole("link", { name: "billing", exact: true }).click();
   await page.locator(".release-marker", { hasText: "2.0" }).nth(2).waitFor();
+  const compared = page.waitForResponse(/\/api\/differences/);
   await page.getByRole("link", { name: "Why?" }).click();
   await page.getByText("200 spans in 200 traces").waitFor();
   await page.getByText(/^50 selected/).waitFor();
-  await page.getByText("Its traces, compared with 150 others").waitFor();
+  await page.getByText("150 others").waitFor();
+  assert.equal((await (await compared).json()).others, 150);
   await page.getByRole("region", { name: "Common attributes" }).getByText("service.version").first().waitFor();
 });
 
@@ -791,6 +793,9 @@ test("spans are shown as they arrive, and stay where they are once one reads the
 
 test("a row of Usage offers the rule that drops it, with its saving", async () => {
   await open("/ui/usage");
+  await page.locator("tbody tr").first().waitFor();
+  // Spans that are not flushed have no stored bytes. A table of zeros would say nothing.
+  assert.doesNotMatch(await page.locator("tbody tr").first().innerText(), /\s0 B/);
   await page.getByRole("button", { name: "Drop pricing…" }).click();
   const rule = page.getByRole("region", { name: "Rule" });
   await rule.getByText(/would save about/).waitFor();
@@ -1007,6 +1012,10 @@ test("all pages are accessible in light and dark colours, and on a phone", async
         () => document.documentElement.scrollWidth - document.documentElement.clientWidth,
       );
       if (over > 0) found.push(`${where} is ${over} pixels too wide`);
+      const hidesFigures = (cell) => cell.closest(".scroll").scrollWidth > cell.closest(".scroll").clientWidth;
+      for (const cell of await page.locator("tbody tr:first-child td.fluid").all()) {
+        if (width === 390 && (await cell.evaluate(hidesFigures))) found.push(`${where} has figures out of sight`);
+      }
     }
   }
   assert.deepEqual(found, []);

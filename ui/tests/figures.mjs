@@ -227,10 +227,11 @@ test("a series leads to its spans, whatever its query and the type of its label"
 test("a selection of any search is compared with the other matches, and an absent attribute is told", async () => {
   const slow = roots.filter(({ end }) => end > 1000).length;
   for (const q of ['{ name = "GET /a" } || { name = "GET /b" }', '{ resource.service.name = "web" } | count() > 2']) {
+    const compared = page.waitForResponse(/\/api\/differences/);
     await open("search", { q, sel: `${START},${START + 10 * MINUTE},2050000000,8000000000000000` });
     const differences = page.getByRole("region", { name: "Differences" });
     await page.getByText(new RegExp(`^${slow} selected`)).waitFor();
-    await differences.getByText(`Its traces, compared with ${REQUESTS - slow} others`).waitFor();
+    assert.equal((await (await compared).json()).others, REQUESTS - slow);
     await differences.getByText(/cache\.key/).waitFor();
   }
   await page
@@ -245,7 +246,24 @@ test("a selection of one kind of request is compared with that kind alone", asyn
   const q = '{ name = "GET /a" || name = "add" }';
   const alike = roots.filter(({ name, end }) => name === "GET /a" && end < 1000).length;
   await open("search", { q, sel: `${START},${START + 10 * MINUTE},2050000000,8000000000000000` });
-  await page.getByText(`compared with ${alike} others with the same operations`).waitFor();
+  await page.getByText(`compared with ${alike} other traces with the same operations`).waitFor();
+});
+
+test("the matches outside a selection have one count, also if a trace reaches into the time range", async () => {
+  // The first request starts before the range, and ends in it.
+  const params = { from: START + 20, to: START + 10 * MINUTE, sel: "0,8e15,2050000000,8e15" };
+  const q = '{ resource.service.name = "web" && kind = server }';
+  await page.goto(`${proxy.url}/ui/search?${new URLSearchParams({ q, ...params })}`);
+  await page.getByText("Its traces, compared with").waitFor();
+  const others = roots.slice(1).filter(({ end }) => end < 1000).length;
+  assert.deepEqual((await page.locator("main").textContent()).match(/\d+ other/g), [`${others} other`]);
+});
+
+test("conditions that hold on different spans lead to their traces", async () => {
+  await open("search", { q: "service=cart net.peer.name=bank.example" });
+  await page.getByRole("link", { name: "Show these traces" }).click();
+  const both = traces.filter(({ spans }) => spans[0].end > 1000 && spans.some(({ service }) => service === "cart"));
+  await page.getByText(`spans in ${both.length} traces`).waitFor();
 });
 
 /** Returns the operation and the difference of each row in the comparison of two traces. */

@@ -5,7 +5,16 @@ import { test } from "node:test";
 import { aroundAlert, filledRange, merged, slidingRanges, withinRange } from "../app/metrics/alert.ts";
 import { coloursOf, keysOf } from "../app/metrics/colours.ts";
 import type { Answer } from "../app/metrics/data.ts";
-import { asQuery, traceqlOf } from "../app/search/text.ts";
+import { acrossSpans, asQuery, traceqlOf } from "../app/search/text.ts";
+
+test("typed conditions that must all hold can be sought on different spans", () => {
+  assert.equal(acrossSpans("service=a currency=CHF"), '{ resource.service.name = "a" } && { .currency = "CHF" }');
+  assert.equal(acrossSpans("checkout duration>1s"), '{ contains("checkout") } && { duration > 1s }');
+  assert.equal(acrossSpans('a="x && y" and b=z'), '{ .a = "x && y" } && { .b = "z" }');
+  for (const typed of ["service=a", "a=x or b=y c=z", "some text", '{ .a = "x" && .b = "y" }']) {
+    assert.equal(acrossSpans(typed), undefined, typed);
+  }
+});
 
 test("TraceQL stays as it is, and a condition gets its braces", () => {
   for (const query of ["{ }", "({ a } >> { b })", "{ status = eror", "// why\n{ }", "count() > 1 | { }"]) {

@@ -57,10 +57,11 @@ export function Comparison({ query, range, box, found }: ComparisonProps) {
           <p class="quiet">
             {answer.sampled && "Sampled: "}
             <i class="mark" />
-            {/* The plot counts a selection. Spans that have arrived since would make a second count differ. */}
             {answer.box && !answer.sampled ? "Its" : count(answer.selected)} traces, compared with{" "}
             <i class="mark rest" />
-            {count(answer.others)} others{answer.isNarrowed && " with the same operations"}
+            {/* The plot counts the spans that start in the range. The server's count of the traces that overlap it would differ. */}
+            {answer.box && !answer.sampled && !answer.isNarrowed ? "the" : count(answer.others)} other traces
+            {answer.isNarrowed && " with the same operations"}
           </p>
         )}
       </header>

@@ -1,10 +1,13 @@
 // Instead of an empty result: the server's advice on what would find something.
 
 import { advice } from "../ask/analysis.ts";
+import { sql } from "../ask/api.ts";
 import { useLoad } from "../parts/load.tsx";
 import { usePlace } from "../place.ts";
 import { period, type Range } from "../time.ts";
 import { change, listOf, print, printList } from "../url.ts";
+import { matches } from "./data.ts";
+import { acrossSpans } from "./text.ts";
 
 interface Props {
   query: string;
@@ -12,15 +15,22 @@ interface Props {
   utc: boolean;
   /** The text that the query looks for, if the reader typed one. */
   text?: string;
+  /** What the reader typed into the search box. */
+  typed?: string;
 }
 
-export function Nothing({ query, range, utc, text: sought }: Props) {
+export function Nothing({ query, range, utc, text: sought, typed }: Props) {
   const place = usePlace();
   const { state, data, problem } = useLoad((signal) => advice(query, range, signal), [query, range]);
   const answer = state === "done" ? data : undefined;
   // Advice on attributes that the reader never named would mislead, so a text gets only that on the time range.
   const all = answer?.advice.filter(({ start, query }) => !sought || (start !== null && !query)) ?? [];
   const note = problem ?? (answer ? !answer.complete && "Some checks timed out." : "Checking why…");
+  const across = typed && acrossSpans(typed);
+  const traces = useLoad(
+    (signal) => (across ? sql(`SELECT 1 FROM ${matches(across, range)} LIMIT 1`, signal) : undefined),
+    [across, range],
+  );
   // The page of metrics has several queries. The others stay.
   const others = listOf(place.params.q);
   const instead = (better: string) =>
@@ -31,6 +41,14 @@ export function Nothing({ query, range, utc, text: sought }: Props) {
         {sought ? `No span contains “${sought}” in` : "No results for"} {period(range, utc)}.
       </h2>
       <div role="status">
+        {across && traces.state === "done" && traces.data?.length === 1 && (
+          <p>
+            No single span meets all conditions, but some traces meet them on different spans.{" "}
+            <a class="link" href={print(change(place, { q: across, as: "traces", sort: "" }))}>
+              Show these traces
+            </a>
+          </p>
+        )}
         {all.map(({ text, query: better, start, end }) => {
           const time = start !== null && end !== null && { from: start * 1000, to: end * 1000 };
           const params = {

@@ -40,29 +40,36 @@ export function isTraceql(typed: string): boolean {
 /** Returns the TraceQL for a query or a condition, and undefined for a text to look for. */
 export function asQuery(typed: string): string | undefined {
   if (isTraceql(typed)) return typed;
-  const conditions = conditionsOf(typed.trim()) ?? (CONDITION.test(typed) ? typed : undefined);
-  return conditions ? `{ ${conditions} }` : textWithConditions(typed.trim());
+  const parts = conditionsOf(typed.trim()) ?? (CONDITION.test(typed) ? [typed] : textWithConditions(typed.trim()));
+  return parts && `{ ${parts.join(" ")} }`;
+}
+
+/** Returns the search for traces in which each typed condition holds on some span, if several must hold. */
+export function acrossSpans(typed: string): string | undefined {
+  const parts = isTraceql(typed) ? [] : (conditionsOf(typed.trim()) ?? textWithConditions(typed.trim()) ?? []);
+  if (parts.length < 2 || parts.includes("||")) return undefined;
+  return parts.map((part) => (part === "&&" ? part : `{ ${part} }`)).join(" ");
 }
 
 /** Translates `checkout duration>1s`. Only a known field ends the text, since `WHERE id=3` is a text. */
-function textWithConditions(typed: string): string | undefined {
-  const [, text, pairs] = TEXT_AND_PAIRS.exec(typed) ?? [];
-  const conditions = pairs && conditionsOf(pairs);
-  if (!conditions) return undefined;
-  return `{ contains(${quote(unquoted(text))}) && ${conditions.includes(" || ") ? `(${conditions})` : conditions} }`;
+function textWithConditions(typed: string): string[] | undefined {
+  const [, text, pairs = ""] = TEXT_AND_PAIRS.exec(typed) ?? [];
+  const parts = conditionsOf(pairs);
+  if (!parts) return undefined;
+  return [`contains(${quote(unquoted(text))})`, "&&", ...(parts.includes("||") ? [`(${parts.join(" ")})`] : parts)];
 }
 
-/** Translates a list of `key=value` pairs. Returns undefined if any part is something else. */
-function conditionsOf(typed: string): string | undefined {
-  let [conditions, rest] = ["", typed];
-  for (;;) {
+/** Translates `key=value` pairs into conditions, with `&&` or `||` between them. Returns undefined for anything else. */
+function conditionsOf(typed: string): string[] | undefined {
+  const parts: string[] = [];
+  for (let rest = typed; ;) {
     const [pair, key, operator, value, words, separator] = PAIR.exec(rest) ?? [];
     const condition = pair && pairOf(key, operator === "==" ? "=" : operator, value, words);
     if (!condition) return undefined;
-    conditions += condition;
+    parts.push(condition);
     rest = rest.slice(pair.length);
-    if (!rest) return conditions;
-    conditions += /\||or/i.test(separator) ? " || " : " && ";
+    if (!rest) return parts;
+    parts.push(/\||or/i.test(separator) ? "||" : "&&");
   }
 }
 

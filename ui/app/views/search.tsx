@@ -226,7 +226,8 @@ function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProp
             )}
           </div>
           {found?.spans === 0 ? (
-            isDone && more && <more.Nothing query={query} range={within} utc={utc} text={isText ? typed : ""} />
+            isDone &&
+            more && <more.Nothing query={query} range={within} utc={utc} text={isText ? typed : ""} typed={typed} />
           ) : isPicture ? (
             <>
               {as === "series" && more && found && <more.OverTime query={query} range={found.plotted} utc={utc} />}
