@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { json } from "../app/ask/api.ts";
 import { type Alert, firing, queryLink, type Rule } from "../app/rules/data.ts";
 import { byUrgency, linkOf, ruleText, traceLink } from "../app/rules/page.ts";
 import { valueText } from "../app/rules/value.ts";
@@ -113,4 +114,10 @@ test("the filter of a changes rule is shown in words", () => {
   const shown = (query: string) => ruleText({ ...RULE, language: "changes", query });
   assert.equal(shown("{}"), "all incidents");
   assert.equal(shown('{"kinds":["errors","latency"]}'), "incidents with kinds: errors, latency");
+});
+
+test("an error of the rules API is shown as its message", async ({ mock }) => {
+  const body = { status: "error", errorType: "unavailable", error: "the store is unavailable" };
+  mock.method(globalThis, "fetch", async () => Response.json(body, { status: 503 }));
+  await assert.rejects(json("/prometheus/api/v1/rules"), { message: "the store is unavailable" });
 });

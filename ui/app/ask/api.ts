@@ -59,7 +59,10 @@ async function accepted(asked: Promise<Response>, signal?: AbortSignal | null): 
 
 async function refused(answer: Response): Promise<Refused> {
   if (isLoginRefused(answer)) endLogin();
-  const message = (await answer.text()).trim() || answer.statusText;
+  const body = (await answer.text()).trim();
+  // The rules API wraps its messages in JSON, as Prometheus does.
+  const isWrapped = answer.headers.get("content-type")?.includes("json") && body.startsWith("{");
+  const message: string = (isWrapped && JSON.parse(body).error) || body || answer.statusText;
   // The server uses Tempo's wording, which does not mention the Tenant field.
   const lacksTenant = answer.status === 401 && message === "no org id";
   return new Refused(
