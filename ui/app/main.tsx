@@ -1,7 +1,7 @@
 // The frame of all pages, and the view that the URL names.
 
 import { type ComponentType, render } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { WARNED } from "./ask/api.ts";
 import { useKeys } from "./keys.ts";
 import { loadMore, Outdated, useMore } from "./later.tsx";
@@ -165,6 +165,10 @@ function Pages({ page }: { page: Page }) {
   useEffect(() => setOpen(false), [page]);
   const hasModels = useHasModels(place);
   const name = PAGES.find(([other]) => other === page)?.[1] ?? (page === "service" ? "Service" : "Trace");
+  // The effects of a view run later, and may set a more specific title.
+  useLayoutEffect(() => {
+    document.title = page === "home" ? "Skein" : `${name} · Skein`;
+  }, [page]);
   return (
     <nav aria-label="Pages" class={isOpen ? "open" : ""}>
       <button type="button" class="btn pages" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>

@@ -136,7 +136,9 @@ export function markText(ms: number, marks: number[], utc: boolean): string {
   const absolute = clock(ms, utc, isClose);
   // A new day is named with its year if that is not the current one, and also if it is today.
   const text = relative.includes(" ") && absolute.includes(" ") ? absolute : relative;
-  return isClose ? text.slice(0, -4) : text;
+  if (isClose) return text.slice(0, -4);
+  // Marks that are days apart all lie at midnight. With their times, the labels would overlap.
+  return marks[1] - marks[0] > UNITS.d / 2 + UNITS.h ? text.replace(" 00:00", "") : text;
 }
 
 /** `28 Dec 02:48 – 02:56`, with seconds if the range is short and does not consist of whole minutes. */

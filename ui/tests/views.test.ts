@@ -368,6 +368,7 @@ test("marks of time are round on the reader's clock, and name a day once", () =>
     "3 Jan 2020 00:00",
     "06:00",
   ]);
+  assert.deepEqual(labels("2020-01-02T03:07:41Z", 72, false), ["3 Jan 2020", "4 Jan 2020", "5 Jan 2020"]);
   // Summer time begins on 29 March.
   process.env.TZ = "Europe/Berlin";
   assert.deepEqual(labels("2020-03-28T12:00:00Z", 24, false), [

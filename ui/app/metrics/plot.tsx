@@ -137,7 +137,7 @@ export function MetricsPlot(props: Props) {
         <p class="chart-note quiet">Drawn as lines, because these values cannot be added up.</p>
       )}
       {!isWindow && load.state === "done" && (
-        <p class="chart-note">{stepsNote(times, range, stepMs, Date.now(), utc)}</p>
+        <p class="chart-note quiet">{stepsNote(times, range, stepMs, Date.now(), utc)}</p>
       )}
       {answer.note && <p class="chart-note quiet">{answer.note}</p>}
       {ranking && !buckets && (
@@ -230,6 +230,7 @@ function SeriesTable({ series, totals, isCount, alerted, ended, query, show, mar
   const columns: Column<Line>[] = [
     {
       key: "series",
+      kind: "fluid",
       name: `${count(series.length)} series${series.length > DRAWN ? `, the first ${DRAWN} are drawn` : ""}`,
       value: ({ name }) => name,
       cell: (one) => (
@@ -245,14 +246,14 @@ function SeriesTable({ series, totals, isCount, alerted, ended, query, show, mar
       cell: (line) => (
         <>
           {last.cell(line)}
-          {ended(line) && <span class="quiet"> at {ended(line)}</span>}
+          {ended(line) && <span class="quiet ended-at"> at {ended(line)}</span>}
         </>
       ),
     },
     figure("overall", isCount ? "Total in range" : "Whole range", (line) =>
       totals.state === "done" ? totals.data?.get(keyOf(line)) : undefined,
     ),
-    figure("largest", "Max", ({ values }) => largest(values)),
+    { ...figure("largest", "Max", ({ values }) => largest(values)), kind: "minor" },
   ];
   return (
     <Table

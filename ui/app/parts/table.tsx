@@ -2,6 +2,7 @@
 
 import type { ComponentChildren, CSSProperties } from "preact";
 import { useMemo, useState } from "preact/hooks";
+import type { Row as SqlRow } from "../ask/api.ts";
 import { adjust, usePlace } from "../place.ts";
 import { count } from "../time.ts";
 import { follow, moved, useWidths } from "./columns.ts";
@@ -31,6 +32,12 @@ export interface Column<Row> {
   tone?: (row: Row) => string;
   /** Removes the column from the table. */
   remove?: () => void;
+}
+
+/** The column for the number `key` of a statement's rows. */
+export function figure(key: string, name: string, show = count, kind = ""): Column<SqlRow> {
+  const value = (row: SqlRow) => (row[key] === null ? null : Number(row[key]));
+  return { key, name, kind, isNumber: true, value, cell: (row) => (row[key] === null ? "–" : show(Number(row[key]))) };
 }
 
 interface Props<Row> {

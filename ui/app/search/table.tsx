@@ -155,9 +155,10 @@ export function Rows({ query, range, total, box, order, chosen, named, statement
     length,
     plain("root_service_name", "Service", { kind: "owner" }),
     plain("root_name", "Name", { cell: (row) => link(row, row.root_name ?? NO_ROOT) }),
-    plain("span_count", "Spans", { isNumber: true }),
+    plain("span_count", "Spans", { isNumber: true, kind: "span-count" }),
     plain("error_count", "Errors", {
       isNumber: true,
+      kind: "error-count",
       tone: (row) => (Number(row.error_count) > 0 ? "bad" : "quiet"),
     }),
     trace,

@@ -60,6 +60,7 @@ export function Pairs({
   const inCaller: Column<Pair> = {
     key: "caller p99",
     name: "p99 in caller",
+    kind: "minor",
     isNumber: true,
     value: ({ callerP99 }) => callerP99 ?? null,
     cell: ({ callerP99 }) => callerP99 && duration(callerP99),

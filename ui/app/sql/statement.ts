@@ -6,7 +6,7 @@ import type { Range } from "../time.ts";
 
 export const FIRST = `SELECT "resource.service.name" AS service, round(sum(weight))::BIGINT AS spans,
   round(sum(CASE WHEN status = 'error' THEN weight ELSE 0 END))::BIGINT AS errors,
-  sketch_percentile(percentile_sketch(duration_nanos, weight), 0.95) / 1e6 AS p95_ms
+  round(sketch_percentile(percentile_sketch(duration_nanos, weight), 0.95) / 1e6, 2) AS p95_ms
 FROM spans
 WHERE start_time >= $start AND start_time < $end
 GROUP BY 1 ORDER BY 2 DESC`;

@@ -89,10 +89,10 @@ export function Compared({ colourOf, ...traces }: Props) {
             <thead>
               <tr>
                 <th scope="col">Service and operation</th>
-                <th scope="col" class="num">
+                <th scope="col" class="num minor">
                   This trace
                 </th>
-                <th scope="col" class="num">
+                <th scope="col" class="num minor">
                   Other trace, {clock(found.start, place.params.tz === "utc", true)}
                 </th>
                 <th scope="col" colSpan={2}>
@@ -142,13 +142,13 @@ function Row({ pair: { service, name, own, other, depth, longer }, above, most, 
   const kind = own.spans === 0 ? "gone" : other.spans === 0 ? "new" : "";
   return (
     <tr class={kind}>
-      <td style={{ paddingLeft: `${16 + Math.min(depth, 20) * INDENT}px` }}>
+      <td class="fluid" style={{ paddingLeft: `min(30vw, ${16 + Math.min(depth, 20) * INDENT}px)` }}>
         <i class="dot" style={{ background: colourOf(service) }} />
         {(depth === 0 || above?.service !== service) && <b>{service.slice(0, 80)} </b>}
         {name.slice(0, 160) || "(no name)"}
       </td>
-      <td class="num">{own.spans > 0 ? figures(own, other) : <span class="quiet">gone</span>}</td>
-      <td class="num">{other.spans > 0 ? figures(other, own) : <span class="slower">new</span>}</td>
+      <td class="num minor">{own.spans > 0 ? figures(own, other) : <span class="quiet">gone</span>}</td>
+      <td class="num minor">{other.spans > 0 ? figures(other, own) : <span class="slower">new</span>}</td>
       <td class={`num ${longer > 0 ? "slower" : "quiet"}`}>
         {longer < 0 ? "−" : "+"}
         {duration(Math.abs(longer))}

@@ -28,12 +28,14 @@ export function TraceTable({ loaded: { id, spans }, colourOf, select }: TablePro
     key,
     name,
     isNumber: true,
+    kind: key === "spans" || key === "path" ? "" : "minor",
     value: (group) => group[key],
     cell: (group) => (key === "spans" || key === "errors" ? count(group[key]) : duration(group[key])),
   });
   const columns: Column<Group>[] = [
     {
       key: "operation",
+      kind: "fluid",
       name: "Service and operation",
       value: ({ service, name }) => `${service} ${name}`,
       cell: ({ service, name, longest }) => (
@@ -50,6 +52,7 @@ export function TraceTable({ loaded: { id, spans }, colourOf, select }: TablePro
     {
       ...figure("path", "% of critical path"),
       key: "share",
+      kind: "minor",
       cell: (group) => percent(group.path / Math.max(1, path)),
       tone: () => "quiet",
     },

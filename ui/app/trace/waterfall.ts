@@ -19,7 +19,7 @@ const INDENT = 13;
 const INDENTS = 10;
 const LEFT = 12;
 /** Room for the duration behind a bar that ends at the end. */
-const LABEL = 62;
+const LABEL = 74;
 /** The columns are made wide enough for this many rows from the top, and for those in sight. */
 const MEASURED_ROWS = 200;
 const BAR = { height: 11, path: 13, pathHeight: 2.4 };

@@ -1,14 +1,14 @@
 // Engine: what is stored, which attributes take the room, and what queries cost. Nothing here changes
 // anything.
 
-import { useEffect, useRef } from "preact/hooks";
+import { useRef } from "preact/hooks";
 import { plainText, type Row, sql } from "../ask/api.ts";
 import { identity } from "../login.ts";
 import { isMetrics } from "../parts/goto.tsx";
 import { Line } from "../parts/line.tsx";
 import { type Load, LoadStatus, useLoad } from "../parts/load.tsx";
 import { bytes } from "../parts/progress.tsx";
-import { type Column, Table } from "../parts/table.tsx";
+import { type Column, figure, Table } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, usePlace } from "../place.ts";
@@ -43,9 +43,6 @@ export function Engine() {
   const tabs = settings.multitenancy && identity?.tenants.includes("*") === false ? TABS.slice(1) : TABS;
   const [[first]] = tabs;
   const tab = tabs.find(([key]) => key === place.params.tab)?.[0] ?? first;
-  useEffect(() => {
-    document.title = "Engine · Skein";
-  }, []);
   return (
     <div class="page">
       <h1 class="hidden">Engine</h1>
@@ -65,17 +62,6 @@ export function Engine() {
 /** Loads the rows of a statement, unless it is empty. */
 function useRows(statement: string): Load<Row[]> {
   return useLoad((signal) => (statement ? sql(statement, signal) : undefined), [statement]);
-}
-
-/** A column with the figure of that name. */
-function figure(key: string, name: string, show: (value: number) => string = count): Column<Row> {
-  return {
-    key,
-    name,
-    isNumber: true,
-    value: (row) => numberOf(row, key),
-    cell: (row) => (row[key] === null ? "–" : show(numberOf(row, key))),
-  };
 }
 
 function time(key: string, name: string, utc: boolean, seconds = false): Column<Row> {
@@ -176,16 +162,17 @@ function Blocks() {
             time("end_time", "To", utc),
             figure("bytes", "Size", bytes),
             figure("spans", "Spans"),
-            figure("traces", "Traces"),
-            figure("row_groups", "Row groups"),
-            figure("hidden_spans", "Spans in deletion vector"),
+            figure("traces", "Traces", count, "minor"),
+            figure("row_groups", "Row groups", count, "minor"),
+            figure("hidden_spans", "Spans in deletion vector", count, "minor"),
             {
               key: "settled",
               name: "Indexed",
+              kind: "minor",
               value: (row) => row.settled,
               cell: (row) => (row.settled === "true" ? "yes" : "no"),
             },
-            { key: "block_id", name: "Block", tone: () => "mono quiet", cell: (row) => row.block_id },
+            { key: "block_id", name: "Block", kind: "minor", tone: () => "mono quiet", cell: (row) => row.block_id },
           ]}
           rows={rows}
           keyOf={(row) => String(row.block_id)}
@@ -223,6 +210,7 @@ function Attributes() {
             {
               key: "key",
               name: "Attribute",
+              kind: "fluid",
               value: (row) => row.key,
               cell: (row) => (
                 <>
@@ -235,13 +223,13 @@ function Attributes() {
             {
               key: "share",
               name: "",
-              kind: "bar",
+              kind: "bar minor",
               cell: (row) =>
                 largest > 0 && <i style={{ width: `${(100 * numberOf(row, "compressed_bytes")) / largest}%` }} />,
             },
             figure("compressed_bytes", "Size", bytes),
-            figure("rows", "Spans"),
-            figure("distinct_values", "Distinct values"),
+            figure("rows", "Spans", count, "minor"),
+            figure("distinct_values", "Distinct values", count, "minor"),
           ]}
           rows={rows}
           keyOf={(row) => `${row.scope} ${row.key} ${row.type}`}
@@ -285,12 +273,13 @@ function Queries() {
           columns={[
             time("time", "Start", place.params.tz === "utc", true),
             figure("duration_nanos", "Duration", duration),
-            figure("rows", "Rows"),
-            figure("spans_read", "Spans read"),
-            figure("bytes_read", "Bytes read", bytes),
+            figure("rows", "Rows", count, "minor"),
+            figure("spans_read", "Spans read", count, "minor"),
+            figure("bytes_read", "Bytes read", bytes, "minor"),
             {
               key: "unread",
               name: "Skipped",
+              kind: "minor",
               isNumber: true,
               value: unread,
               cell: (row) => (Number.isNaN(unread(row)) ? "–" : percent(unread(row))),
@@ -382,7 +371,7 @@ function Now() {
             <p>
               {title} <b>{series[at].length > 0 ? show(series[at][series[at].length - 1]) : "…"}</b>
             </p>
-            <Line values={series[at].length > 1 ? series[at] : [0, 0]} label={`${title}, since this page opened`} />
+            <Line values={series[at]} label={`${title}, since this page opened`} />
           </div>
         ))}
       </section>

@@ -41,9 +41,6 @@ export function Home() {
   );
   const shown = load.data;
   const hasNone = shown?.latest === null;
-  useEffect(() => {
-    document.title = "Skein";
-  }, []);
 
   const isWaiting = useRef(false);
   useEffect(() => {

@@ -47,7 +47,6 @@ export function Live() {
   const attributes = [...new Set([...attributesOf(query), ...added])].filter((name) => !FIXED.includes(name));
 
   useEffect(() => {
-    document.title = "Live · Skein";
     const stop = new AbortController();
     tail.follow([...FIXED, ...attributes], redraw, stop.signal);
     return () => stop.abort();
@@ -106,7 +105,7 @@ export function Live() {
     const { span, end } = shown[row];
     if (column === 0) return span.start_time ? clock(end, utc, true) : "";
     if (column === 1) return span.duration_nanos === null ? "–" : duration(Number(span.duration_nanos));
-    if (column === 2) return <b>{span["resource.service.name"]}</b>;
+    if (column === 2) return <b class={span.status === "error" ? "bad" : ""}>{span["resource.service.name"]}</b>;
     if (column === 3) {
       return (
         <a href={print(traceOf(shown[row]))} dir="auto">

@@ -41,9 +41,6 @@ export function Metrics() {
   const within = useRange();
   const shown = useShown(within);
   const [cursor, move] = useState<number | null>(null);
-  useEffect(() => {
-    document.title = "Metrics · Skein";
-  }, []);
   useKeys({ Escape: undoStep });
   const run = (next: string[]) => {
     const wanted = next.map((query) => query.trim()).filter(Boolean);
@@ -72,7 +69,7 @@ export function Metrics() {
             ))}
           </select>
         </label>
-        <span class="quiet">Drag to zoom, or Shift+drag to compare an interval with the rest. ◇ opens a trace.</span>
+        <span class="quiet">Drag to zoom, Shift+drag to compare. ◇ opens a trace.</span>
         <span class="grow" />
         <Zoomed asked={within} shown={shown} />
         {queries.length < QUERIES_MAX && (

@@ -1,6 +1,5 @@
 // Models: calls of language models by model and service, the calls behind each row, and the most expensive conversations.
 
-import { useEffect } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { reasonsOf, spanKey } from "../ask/errors.ts";
 import { useKeys } from "../keys.ts";
@@ -17,7 +16,7 @@ import {
 import { Transcript } from "../models/transcript.tsx";
 import { callsText, costText, countText, usageOf, usageText } from "../models/usage.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
-import { type Column, parseOrder, Table } from "../parts/table.tsx";
+import { type Column, figure, parseOrder, Table } from "../parts/table.tsx";
 import { Take } from "../parts/take.tsx";
 import { open, place, usePlace, useRange } from "../place.ts";
 import { clock, count, duration, percent, type Range, rangeName } from "../time.ts";
@@ -31,9 +30,6 @@ const UNCOUNTED = "Without counts";
 export function Models() {
   const { calls, conversation } = usePlace().params;
   const within = useRange();
-  useEffect(() => {
-    document.title = "Models · Skein";
-  }, []);
   return (
     <div class="page models">
       <h1 class="hidden">Models</h1>
@@ -48,19 +44,12 @@ export function Models() {
   );
 }
 
-function figure(key: string, name: string, show: (value: number | null) => string, kind = ""): Column<Row> {
-  const value = (row: Row) => row[key] as number | null;
-  return { key, name, kind, isNumber: true, value, cell: (row) => show(value(row)) };
-}
-
-const durationText = (nanos: number | null) => (nanos === null ? "–" : duration(nanos));
-
 /** The columns for tokens, and for the cost if a row has one. */
 function usageColumns(rows: Row[]): Column<Row>[] {
   return [
-    figure("input_tokens", "Input tokens", countText),
-    figure("cached_tokens", "Cached input", countText, "minor"),
-    figure("output_tokens", "Output tokens", countText),
+    figure("input_tokens", "Input tokens"),
+    figure("cached_tokens", "Cached input", count, "minor"),
+    figure("output_tokens", "Output tokens"),
     ...(rows.some((row) => row.cost !== null) ? [figure("cost", "Cost", costText)] : []),
   ];
 }
@@ -87,7 +76,7 @@ function Groups({ within }: { within: Range }) {
       ),
     },
     { key: "service", name: "Service", kind: "minor", value: (row) => row.service, cell: (row) => row.service },
-    figure("calls", "Calls", countText),
+    figure("calls", "Calls"),
     {
       key: "errors",
       name: "Errors",
@@ -103,10 +92,10 @@ function Groups({ within }: { within: Range }) {
         ),
       tone: (row) => (row.errors === 0 ? "quiet" : "errors"),
     },
-    figure("p50_nanos", "p50", durationText, "minor"),
-    figure("p95_nanos", "p95", durationText, "minor"),
+    figure("p50_nanos", "p50", duration, "minor"),
+    figure("p95_nanos", "p95", duration, "minor"),
     ...usageColumns(rows),
-    ...(total.uncounted > 0 ? [figure("uncounted", UNCOUNTED, countText)] : []),
+    ...(total.uncounted > 0 ? [figure("uncounted", UNCOUNTED)] : []),
   ];
   return (
     <>
@@ -226,11 +215,12 @@ function Calls({ within }: { within: Range }) {
         </a>
       ),
     },
-    { key: "root", name: "Trace", cell: (row) => <b>{row.root_name ?? row.trace_id}</b> },
-    figure("duration_nanos", "Duration", durationText),
+    { key: "root", name: "Trace", kind: "minor", cell: (row) => <b>{row.root_name ?? row.trace_id}</b> },
+    figure("duration_nanos", "Duration", duration),
     {
       key: "status",
       name: "Status",
+      kind: rows.some(({ status }) => status === "error") ? "fluid" : "minor",
       value: (row) => row.status,
       cell: (row) => reasons?.get(spanKey(row)) || row.status,
       tone: (row) => (row.status === "error" ? "errors" : "quiet"),

@@ -1,7 +1,7 @@
 // Rules: the alerts that fire or are about to, and all rules with the result of their last evaluation.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { LoadStatus } from "../parts/load.tsx";
 import { usePlace } from "../place.ts";
 import { type Alert, type Group, queryLink, type Rule, serviceOf, stateSince } from "../rules/data.ts";
@@ -29,9 +29,6 @@ const STATE_NAMES: Record<State, string> = {
 export function Rules() {
   const load = useRules();
   const { data: found, problem } = load;
-  useEffect(() => {
-    document.title = "Rules · Skein";
-  }, []);
   const rules = byUrgency(found?.groups ?? []);
   const broken = found?.errors ?? [];
   if (found && !problem && rules.length + broken.length === 0) return <FirstRule />;

@@ -1,6 +1,6 @@
 // Services: who calls whom, how often, how fast, with how many errors, and how long messages wait.
 
-import { useEffect, useMemo } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import { changes } from "../ask/analysis.ts";
 import { sql } from "../ask/api.ts";
 import { overviewRange, planFor, servicesStatement, totalsOf } from "../home/data.ts";
@@ -28,9 +28,6 @@ export function Services() {
   const query = typed && traceqlOf(typed);
   const asked = useRange();
   const within = useMemo(() => overviewRange(asked, to), [asked]);
-  useEffect(() => {
-    document.title = "Services · Skein";
-  }, []);
   const load = useLoad((signal) => edgesOf(query, within, signal), [query, within]);
   const found = load.data;
   // The map is useful without these two, and Home reports their errors.

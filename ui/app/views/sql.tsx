@@ -107,7 +107,6 @@ export function Sql() {
   const answer = load.data;
 
   useLayoutEffect(() => {
-    document.title = "SQL · Skein";
     setDraft(statement);
     setPlan(null);
   }, [statement]);

@@ -163,7 +163,11 @@ export function TraceView() {
       {loaded ? (
         <Summary {...loaded} />
       ) : (
-        <div class="hd">{state.kind === "loading" && <Loading count={state.count} />}</div>
+        state.kind === "loading" && (
+          <div class="hd">
+            <Loading count={state.count} />
+          </div>
+        )
       )}
       {loaded && <Why loaded={loaded} select={(span) => showRow(rowOf(loaded, span))} />}
       {state.kind === "none" && <None id={id} retry={() => setAttempt(attempt + 1)} />}

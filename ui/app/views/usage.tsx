@@ -1,10 +1,10 @@
 // Usage: who fills the store, and the ingestion rule that would drop a row.
 
-import { useEffect } from "preact/hooks";
 import { type Row, sql } from "../ask/api.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
+import { Name } from "../parts/name.tsx";
 import { bytes } from "../parts/progress.tsx";
-import { type Column, Table } from "../parts/table.tsx";
+import { type Column, figure, Table } from "../parts/table.tsx";
 import { Tabs } from "../parts/tabs.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, usePlace, useRange } from "../place.ts";
@@ -23,9 +23,6 @@ export function Usage() {
   const { by = "service" } = usePlace().params;
   const within = useRange();
   const known = GROUPINGS.find(([key]) => key === by);
-  useEffect(() => {
-    document.title = "Usage · Skein";
-  }, []);
   return (
     <div class="page usage">
       <h1 class="hidden">Usage</h1>
@@ -76,11 +73,6 @@ function OtherGrouping({ value }: { value: string }) {
   );
 }
 
-function figure(key: string, name: string, show: (value: number) => string, kind = ""): Column<Row> {
-  const value = (row: Row) => Number(row[key]);
-  return { key, name, kind, isNumber: true, value, cell: (row) => show(value(row)) };
-}
-
 function Report({ by, heading, within }: { by: string; heading: string; within: Range }) {
   const { params } = usePlace();
   const { drop } = params;
@@ -92,22 +84,31 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
   const [totals] = rows;
   const nameOf = (row: Row) => String(row.value ?? (by === "attribute" ? "(ids, times and names)" : "(none)"));
   const dropped = rows.find((row) => row.rule !== null && row.value !== "" && nameOf(row) === drop);
-  const columns: Column<Row>[] = [
-    { key: "value", name: heading, value: nameOf, cell: nameOf, tone: (row) => (row.value === null ? "quiet" : "") },
-    figure("spans", "Spans", count, "minor"),
-    figure("received_bytes", "Received", bytes, "minor"),
+  const liveSpans = Number(totals.live_spans);
+  const isStored = Number(totals.all_stored) > 0;
+  const largest = Number(rows[0].share);
+  const stored: Column<Row>[] = [
     figure("stored_bytes", "Stored", bytes),
+    figure("share", "Share", percent),
     {
-      key: "share",
-      name: "Share",
-      isNumber: true,
-      cell: (row) => (
-        <>
-          <meter value={Number(row.share)} aria-hidden="true" />
-          {percent(Number(row.share))}
-        </>
-      ),
+      key: "bar",
+      name: "",
+      kind: "bar minor",
+      cell: (row) => <i style={{ width: `${(100 * Number(row.share)) / largest}%` }} />,
     },
+  ];
+  const columns: Column<Row>[] = [
+    {
+      key: "value",
+      name: heading,
+      kind: "fluid",
+      value: nameOf,
+      cell: (row) => <Name text={nameOf(row)} />,
+      tone: (row) => (row.value === null ? "quiet" : ""),
+    },
+    figure("spans", "Spans", count, "minor"),
+    figure("received_bytes", "Received", bytes, isStored ? "minor" : ""),
+    ...(isStored ? stored : []),
     {
       key: "rule",
       name: "Rule",
@@ -129,9 +130,18 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
       <LoadStatus load={load} />
       <p {...marked(load, "facts-bar")} role="status">
         <span>
-          <b>{when}:</b> <b>{bytes(Number(totals.all_stored))}</b> stored, with indexes and catalog, of{" "}
-          {bytes(Number(totals.all_received))} received
+          {when}: <b>{bytes(Number(totals.all_received))}</b> received
+          {isStored && (
+            <>
+              , <b>{bytes(Number(totals.all_stored))}</b> stored with indexes and catalog
+            </>
+          )}
         </span>
+        {liveSpans > 0 && (
+          <span class="quiet">
+            {count(liveSpans)} {liveSpans === 1 ? "span has" : "spans have"} no stored bytes until the next flush.
+          </span>
+        )}
       </p>
       {dropped && (
         <DropRule
@@ -148,14 +158,12 @@ function Report({ by, heading, within }: { by: string; heading: string; within: 
           columns={columns}
           rows={rows}
           keyOf={(row) => JSON.stringify(row.value)}
-          order="-stored_bytes"
+          order={isStored ? "-stored_bytes" : "-received_bytes"}
         />
       </section>
       <p class="hint">
         Only traces that start in this time range count; widen it to see all that is stored. The rows are estimates
         {totals.sampled ? " from a sample" : ""}.
-        {Number(totals.live_spans) > 0 &&
-          ` ${count(Number(totals.live_spans))} spans are not flushed yet, and have no stored bytes.`}
         {Number(totals.all_rows) > ROWS_MAX && ` The table has the largest ${count(ROWS_MAX)} rows. Export to get all.`}
       </p>
     </>
