@@ -68,7 +68,7 @@ export function treeOf(spans: Spans): Tree {
     shapes[parent] = mix(shapes[parent], shapes[span]);
   }
   foldAlike(spans, tree, shapes);
-  walkPath(spans, tree);
+  placePath(spans, tree);
   return tree;
 }
 
@@ -102,29 +102,16 @@ function foldAlike(spans: Spans, tree: Tree, shapes: Uint32Array) {
 
 const MEMBER = 0xffffffff;
 
-/** The rules stand in `engine/sql/README.md`, "Self time and critical path". */
-function walkPath(spans: Spans, tree: Tree) {
+/** The server has chosen the sub-trees on the critical path. Each is on it for as long as it runs in its parent's part. */
+function placePath(spans: Spans, tree: Tree) {
   for (let span = 0; span < spans.length; span++) {
-    if (tree.parent[span] === span) {
+    const parent = tree.parent[span];
+    if (parent === span) {
       tree.pathFrom[span] = spans.start[span];
       tree.pathTo[span] = spans.end(span);
-    }
-    const [from, to] = [tree.pathFrom[span], tree.pathTo[span]];
-    if (to <= from || tree.after[span] === span + 1) continue;
-    const latestFirst: number[] = [];
-    for (let child = span + 1; child < tree.after[span]; child = tree.after[child]) {
-      if (Math.min(spans.end(child), to) > Math.max(spans.start[child], from)) latestFirst.push(child);
-    }
-    const end = (child: number) => Math.min(spans.end(child), to);
-    latestFirst.sort(
-      (a, b) => end(b) - end(a) || Math.max(spans.start[a], from) - Math.max(spans.start[b], from) || a - b,
-    );
-    let point = to;
-    for (const child of latestFirst) {
-      if (end(child) > point) continue;
-      tree.pathTo[child] = end(child);
-      point = Math.max(spans.start[child], from);
-      tree.pathFrom[child] = point;
+    } else if (tree.path[span] > 0) {
+      tree.pathFrom[span] = Math.max(spans.start[span], tree.pathFrom[parent]);
+      tree.pathTo[span] = Math.min(spans.end(span), tree.pathTo[parent]);
     }
   }
 }
