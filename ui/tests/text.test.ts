@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import * as sql from "../app/ask/sql.ts";
-import { attribute, quote } from "../app/ask/traceql.ts";
+import { attribute, quote, servicesIn } from "../app/ask/traceql.ts";
 import { moved } from "../app/parts/columns.ts";
 import { parseOrder, sorted } from "../app/parts/table.tsx";
 import { attributesAmong, columnsOf, serviceOf } from "../app/search/columns.ts";
@@ -109,6 +109,12 @@ test("columns stand where the reader put them, and those that the query names ar
   assert.deepEqual(columnsOf(chosen, ["span.a", "span.c"]), [...chosen, "span.c"]);
   assert.deepEqual(moved(["a", "b", "c"], 0, 2), ["b", "c", "a"]);
   assert.equal(serviceOf('{ resource.service.name = "a b" && x = "c" }'), "a b");
+});
+
+test("a query names each of its services once, without escapes, and not those that it excludes or calls", () => {
+  const query = String.raw`{ .service.name="a\"b" || resource.service.name = "c" } > { resource.service.name = "c" }`;
+  assert.deepEqual(servicesIn(query), ['a"b', "c"]);
+  assert.deepEqual(servicesIn('{ resource.service.name != "a" && span.server.service.name = "b" }'), []);
 });
 
 test("rows are sorted by numbers or texts; what has no value is least", () => {

@@ -38,6 +38,14 @@ export function attribute(scope: string, key: string): string {
   return `${scope}.${PLAIN.test(key) ? key : quote(key)}`;
 }
 
+const SERVICE_CONDITION = /(?<![\w.])(?:resource)?\.service\.name\s*=\s*"((?:[^"\\]|\\.)*)"/g;
+
+/** Returns the services that a query's conditions name, each once. */
+export function servicesIn(query: string): string[] {
+  const literals = [...query.matchAll(SERVICE_CONDITION)].map(([, literal]) => literal);
+  return [...new Set(literals)].map((literal) => literal.replace(/\\(.)/g, (_, sign) => (sign === "n" ? "\n" : sign)));
+}
+
 /** Matches a value whose type is unknown, because SQL's `attr()` returned it as a string. */
 export function equalsUntyped(field: string, value: string): string {
   const asString = `${field} = ${quote(value)}`;

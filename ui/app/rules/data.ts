@@ -1,6 +1,6 @@
 // Rules and their alerts as the server lists them, in the form of Prometheus, and the links that lead on from them.
 
-import { quote } from "../ask/traceql.ts";
+import { servicesIn } from "../ask/traceql.ts";
 import { isMetrics } from "../parts/goto.tsx";
 import { go, type Page, type Place, parse, print } from "../url.ts";
 
@@ -73,8 +73,8 @@ function labelledServices({ labels }: Alert): string[] {
 
 /** The service of an alert: that of its labels, or else the only one that its query names. */
 export function serviceOf(alert: Alert, { query }: Rule): string | undefined {
-  const named = new Set([...query.matchAll(/service\.name\s*=\s*"([^"\\]+)"/g)].map(([, name]) => name));
-  return labelledServices(alert)[0] ?? (named.size === 1 ? [...named][0] : undefined);
+  const named = servicesIn(query);
+  return labelledServices(alert)[0] ?? (named.length === 1 ? named[0] : undefined);
 }
 
 /**
@@ -119,10 +119,8 @@ function atFiring({ from, to }: Record<string, string>, fired: number, { window 
  */
 export function firing(groups: Group[], service?: string): [Alert, Rule, number][] {
   const isWanted = (alert: Alert, { query }: Rule) => {
-    if (service === undefined) return true;
-    const named = labelledServices(alert);
-    if (named.length > 0) return named.includes(service);
-    return query.replace(/service\.name\s*=\s*/g, "service.name=").includes(`service.name=${quote(service)}`);
+    const labelled = labelledServices(alert);
+    return service === undefined || (labelled.length > 0 ? labelled : servicesIn(query)).includes(service);
   };
   const rank = ({ language }: Rule) => (language === "changes" ? 0 : 1);
   return groups

@@ -1,5 +1,6 @@
 // Which columns the table of spans has, and in which order.
 
+import { servicesIn } from "../ask/traceql.ts";
 import { remember, remembered } from "../memory.ts";
 
 /** Columns that each table has, before and behind the attributes. */
@@ -24,7 +25,7 @@ export function attributesAmong(columns: string[]): string[] {
 
 /** The service whose spans a query looks for; empty if there is none, or any. */
 export function serviceOf(query: string): string {
-  return /resource\.service\.name = "((?:[^"\\]|\\.)*)"/.exec(query)?.[1] ?? "";
+  return servicesIn(query)[0] ?? "";
 }
 
 /** Returns true if a difference is in an attribute of the spans that `query` lists, and not of another service. */
