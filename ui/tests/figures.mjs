@@ -188,6 +188,30 @@ test("Home has the requests of each service, and groups errors without their ids
   }
 });
 
+test("the charts of Home have the rates of all services in each step", async () => {
+  await open("");
+  const requests = traces.flatMap(({ start, spans }) =>
+    spans
+      .filter(({ kind }) => kind === SERVER)
+      .map((span) => ({ ...span, step: Math.floor((start - START) / 10_000) })),
+  );
+  const steps = [...Map.groupBy(requests, ({ step }) => step).values()];
+  for (const [title, expected] of [
+    ["Requests", steps.map(({ length }) => length / 10)],
+    ["Errors", steps.map((spans) => (100 * failed(spans).length) / spans.length)],
+  ]) {
+    const chart = page.getByRole("img", { name: `${title} over time` });
+    const most = Math.max(...expected);
+    near({ text: (await chart.getAttribute("aria-label")).split("at most ")[1] }, most, title);
+    const points = (await chart.locator("path").first().getAttribute("d")).slice(1).split("L");
+    assert.equal(points.length, expected.length);
+    for (const [at, point] of points.entries()) {
+      const height = 100 - Number(point.split(" ")[1]);
+      assert.ok(Math.abs(height - (100 * expected[at]) / most) < 0.1, `${title} in step ${at}`);
+    }
+  }
+});
+
 test("each version has the rate of its own time, and each operation leads to its requests", async () => {
   await open("service", { name: "web" });
   for (const row of await rowsOf("Versions, table")) {

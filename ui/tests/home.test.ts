@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { Incident } from "../app/ask/analysis.ts";
 import { codeOf } from "../app/ask/errors.ts";
 import { elapsed, latestPart, narrowed, zoomed } from "../app/ask/volume.ts";
-import { markedOf, planOf, secondsOf, statements, trimmed } from "../app/home/data.ts";
+import { lineOf, markedOf, planOf, secondsOf, statements, trimmed } from "../app/home/data.ts";
 import {
   differenceText,
   figuresText,
@@ -131,9 +131,11 @@ test("zoomed lines begin and end with requests", () => {
   const line = [0, 3, 0, 2, 0, 0];
   const overall = { perSecond: 1, errorRatio: 1 };
   const figures = { name: "a", calls: 5, errors: 5, ...overall, overall, p50: 1, p95: 1, p99: 1 };
-  const services = [{ ...figures, callsOverTime: line, errorsOverTime: line, p95OverTime: line }];
+  const steps = line.map((calls) => (calls > 0 ? { ...figures, calls, errors: calls } : undefined));
+  const services = [{ ...figures, steps }];
   const table = trimmed({ ...planOf(minutes(0, 6), 1e9, [], LATER), services });
-  assert.deepEqual([table.grid, table.services[0].errorsOverTime], [minutes(1, 4), [3, 0, 2]]);
+  assert.deepEqual([table.grid, lineOf(table.services[0].steps, "errors")], [minutes(1, 4), [3, 0, 2]]);
+  assert.deepEqual(lineOf(table.services[0].steps, "errorRatio"), [1, Number.NaN, 1]);
 });
 
 test("in rollups, all spans of a service without kinds are its requests", () => {

@@ -3,17 +3,15 @@
 import type { Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
 import { count, duration, markText, percent, timeMarks } from "../time.ts";
-import type { Service, Table } from "./data.ts";
+import { lineOf, overallSteps, type Table } from "./data.ts";
 import { type Measure, measuredText, measureOf } from "./incident.ts";
 import { rate } from "./names.ts";
 
 const MARKS = 5;
 
 export function Charts({ table, incidents, utc }: { table: Table; incidents: Incident[]; utc: boolean }) {
-  const { services, stepMs } = table;
-  const sum = (of: (service: Service) => number) => services.reduce((sum, service) => sum + of(service), 0);
-  const calls = services[0].callsOverTime.map((_, at) => sum(({ callsOverTime }) => callsOverTime[at]));
-  const shares = calls.map((calls, at) => sum(({ errorsOverTime }) => errorsOverTime[at]) / calls);
+  const { services } = table;
+  const steps = overallSteps(services);
   const { overall } = services[0];
   const [slow] = services;
   const chart = (title: string, value: string, note: string, line: ChartLine) => {
@@ -53,12 +51,12 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
   return (
     <section class="card charts" aria-label="All services">
       {chart("Requests", rate(overall.perSecond), receivers, {
-        values: calls.map((calls) => (1000 * calls) / stepMs),
+        values: lineOf(steps, "perSecond"),
         show: rate,
       })}
       {incidentChart("errors") ??
         chart("Errors", percent(overall.errorRatio), "of all requests", {
-          values: shares,
+          values: lineOf(steps, "errorRatio"),
           show: percent,
         })}
       {incidentChart("latency", "repeated_calls", "waiting") ??
@@ -67,7 +65,7 @@ export function Charts({ table, incidents, utc }: { table: Table; incidents: Inc
           `p95 ${table.isExact ? "" : "≈ "}${duration(slow.p95)}`,
           `of ${slow.name || "(no service)"}`,
           {
-            values: slow.p95OverTime,
+            values: lineOf(slow.steps, "p95"),
             show: duration,
           },
         )}

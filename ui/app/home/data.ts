@@ -41,14 +41,27 @@ export interface Totals {
   seen?: Range;
 }
 
-export interface Service extends Totals {
-  /** The figures of all services together. */
-  overall: Pick<Totals, "perSecond" | "errorRatio">;
-  /** Per step. */
-  callsOverTime: number[];
-  errorsOverTime: number[];
-  /** NaN in a step without requests. */
-  p95OverTime: number[];
+export type Rates = Pick<Totals, "perSecond" | "errorRatio">;
+
+/** The figures of a service over the whole time, or in one step. */
+export interface Figures extends Totals {
+  /** Those of all services together in the same time. */
+  overall: Rates;
+}
+
+export interface Service extends Figures {
+  /** Undefined in a step without requests. */
+  steps: (Figures | undefined)[];
+}
+
+/** Returns the line of a figure. In a step without requests, the rate and the errors are 0, and other figures are NaN. */
+export function lineOf(steps: (Partial<Totals> | undefined)[], key: keyof Rates | "errors" | "p95"): number[] {
+  return steps.map((step) => step?.[key] ?? (key === "perSecond" || key === "errors" ? 0 : Number.NaN));
+}
+
+/** Returns the rates of all services together in each step. */
+export function overallSteps(services: Service[]): (Rates | undefined)[] {
+  return services[0]?.steps.map((_, at) => services.find(({ steps }) => steps[at])?.steps[at]?.overall) ?? [];
 }
 
 /** How the requests are counted. */
@@ -158,18 +171,18 @@ export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [num
 }
 
 /** Adds `per_second` and `error_ratio`. The outer SELECT does not affect whether `counts` reads rollups. */
-function withRates(plan: Plan, counts: string, hasLifetime = false): string {
-  const rate = `calls::DOUBLE / ${secondsOf(plan)}`;
+function withRates(counts: string, seconds: number | string, hasLifetime = false): string {
+  const rate = `calls::DOUBLE / ${seconds}`;
   return `SELECT *, ${hasLifetime ? `coalesce(lifetime_rate, ${rate})` : rate} AS per_second, ${ERROR_RATIO}\nFROM (${counts}) counted`;
 }
 
 /** Requests, errors and percentiles by service, or by the groups of a scope. */
 export function servicesStatement(plan: Plan): string {
-  if (!plan.isExact) return withRates(plan, fromRollups(plan, false));
+  if (!plan.isExact) return withRates(fromRollups(plan, false), secondsOf(plan));
   const { key, alias, where } = grouping(plan);
   const lifetime = plan.scope && FALLBACKS.has(plan.scope.by) ? LIFETIME : "";
   const counts = `SELECT ${key} AS ${alias}, ${COUNTS}, ${percentiles(SKETCH)}${lifetime}\nFROM ${entries(plan)}${where} GROUP BY 1`;
-  return withRates(plan, counts, lifetime !== "");
+  return withRates(counts, secondsOf(plan), lifetime !== "");
 }
 
 /** {@link servicesStatement} for the reader to copy: it names its grouping column, and has whole nanoseconds. */
@@ -244,16 +257,21 @@ function fromRollups(plan: Plan, perStep: boolean): string {
 ) durations USING (${alias}${perStep ? ", time" : ""})`;
 }
 
-/**
- * The statements for the table. Their rows with a `time` are the steps that end then, the others are totals.
- * Read rates only from totals: their divisor is the whole range.
- */
+/** The statements for the table. Their rows with a `time` are the steps that end then, the others are totals. */
 export function statements(plan: Plan): string[] {
-  const over = `OVER (${plan.isExact ? "PARTITION BY time" : ""})`;
-  const totals = `SELECT *, (sum(calls) ${over})::DOUBLE / ${secondsOf(plan)} AS overall_per_second,
-  (sum(errors) ${over})::DOUBLE / sum(calls) ${over} AS overall_error_ratio
-FROM (${withRates(plan, plan.isExact ? fromSpans(plan) : fromRollups(plan, false))}) rates`;
-  return plan.isExact ? [totals] : [totals, fromRollups(plan, true)];
+  const withOverall = (counts: string, seconds: number | string, over: string) =>
+    `SELECT *, sum(per_second) OVER (${over}) AS overall_per_second,
+  (sum(errors) OVER (${over}))::DOUBLE / sum(calls) OVER (${over}) AS overall_error_ratio
+FROM (${withRates(counts, seconds)}) rates`;
+  const whole = secondsOf(plan);
+  const step = plan.stepMs / 1000;
+  if (plan.isExact) {
+    return [withOverall(fromSpans(plan), `CASE WHEN time IS NULL THEN ${whole} ELSE ${step} END`, "PARTITION BY time")];
+  }
+  return [
+    withOverall(fromRollups(plan, false), whole, ""),
+    withOverall(fromRollups(plan, true), step, "PARTITION BY time"),
+  ];
 }
 
 /** Reads a row of {@link servicesStatement}. */
@@ -265,7 +283,7 @@ export function totalsOf(row: Row): Totals {
     perSecond: Number(row.per_second),
     errorRatio: Number(row.error_ratio),
     p50: Number(row.p50_nanos),
-    p95: Number(row.p95_nanos),
+    p95: Number(row.p95_nanos ?? Number.NaN),
     p99: Number(row.p99_nanos),
     seen: row.first_seen ? { from: Number(row.first_seen), to: Number(row.last_seen) } : undefined,
   };
@@ -275,25 +293,19 @@ export function totalsOf(row: Row): Totals {
 export async function services(plan: Plan, signal: AbortSignal, name?: QueryName): Promise<Service[]> {
   const asked = statements(plan).map((statement, at) => sql(statement, signal, at === 0 ? name : undefined));
   const rows = (await Promise.all(asked)).flat();
-  const [totals, steps] = [rows.filter(({ time }) => !time), rows.filter(({ time }) => time)];
-  const filled = (value: number) => new Array<number>((plan.grid.to - plan.grid.from) / plan.stepMs).fill(value);
-  const all = totals.map(
-    (row): Service => ({
-      ...totalsOf(row),
-      overall: { perSecond: Number(row.overall_per_second), errorRatio: Number(row.overall_error_ratio) },
-      callsOverTime: filled(0),
-      errorsOverTime: filled(0),
-      p95OverTime: filled(Number.NaN),
-    }),
-  );
+  const figuresOf = (row: Row): Figures => ({
+    ...totalsOf(row),
+    overall: { perSecond: Number(row.overall_per_second), errorRatio: Number(row.overall_error_ratio) },
+  });
+  const length = (plan.grid.to - plan.grid.from) / plan.stepMs;
+  const totals = rows.filter(({ time }) => !time);
+  const all = totals.map((row): Service => ({ ...figuresOf(row), steps: Array.from({ length }) }));
   const byName = new Map(all.map((service) => [service.name, service]));
-  for (const row of steps) {
-    const service = byName.get(totalsOf(row).name);
+  for (const row of rows.filter(({ time }) => time)) {
+    const step = figuresOf(row);
+    const service = byName.get(step.name);
     const at = Math.round((Number(row.time) - plan.grid.from) / plan.stepMs) - 1;
-    if (service?.callsOverTime[at] === undefined) continue;
-    service.callsOverTime[at] = Number(row.calls);
-    service.errorsOverTime[at] = Number(row.errors);
-    service.p95OverTime[at] = Number(row.p95_nanos ?? Number.NaN);
+    if (service && at >= 0 && at < length) service.steps[at] = step;
   }
   return all.sort((a, b) => b.calls * b.p50 - a.calls * a.p50 || a.name.localeCompare(b.name));
 }
@@ -301,15 +313,11 @@ export async function services(plan: Plan, signal: AbortSignal, name?: QueryName
 /** Drops the steps without requests at both ends. A zoom ends at whole minutes, and their rest would look like a drop. */
 export function trimmed(table: Table): Table {
   const { services, grid, stepMs } = table;
-  const hasCalls = services[0]?.callsOverTime.map((_, at) => services.some((it) => it.callsOverTime[at] > 0)) ?? [];
-  const [first, end] = [hasCalls.indexOf(true), hasCalls.lastIndexOf(true) + 1];
+  const overall = overallSteps(services);
+  const first = overall.findIndex(Boolean);
+  const end = overall.findLastIndex(Boolean) + 1;
   if (end - first < 2) return table;
-  const cut = (service: Service) => ({
-    ...service,
-    callsOverTime: service.callsOverTime.slice(first, end),
-    errorsOverTime: service.errorsOverTime.slice(first, end),
-    p95OverTime: service.p95OverTime.slice(first, end),
-  });
+  const cut = (service: Service) => ({ ...service, steps: service.steps.slice(first, end) });
   const from = grid.from + first * stepMs;
   return { ...table, services: services.map(cut), grid: { from, to: grid.from + end * stepMs } };
 }

@@ -7,7 +7,7 @@ import { type Column, Table } from "../parts/table.tsx";
 import { usePlace } from "../place.ts";
 import { duration, mark, percent } from "../time.ts";
 import { go, print } from "../url.ts";
-import { type Table as Figures, markedOf, type Service } from "./data.ts";
+import { type Table as Figures, lineOf, markedOf, type Service } from "./data.ts";
 import { isShared } from "./incident.ts";
 import { isFailing, number, rateUnit } from "./names.ts";
 
@@ -72,7 +72,12 @@ export function Services({ table, incidents, paths }: ServicesProps) {
         </a>
       ),
     },
-    { key: "over time", name: "", kind: "spark calls", cell: ({ callsOverTime }) => <Line values={callsOverTime} /> },
+    {
+      key: "over time",
+      name: "",
+      kind: "spark calls",
+      cell: ({ steps }) => <Line values={lineOf(steps, "perSecond")} />,
+    },
     {
       key: "requests",
       name: <span title={table.isExact ? ENTRIES : REQUESTS}>Requests/{unit}</span>,
@@ -87,7 +92,8 @@ export function Services({ table, incidents, paths }: ServicesProps) {
       kind: "spark",
       cell: (service) => {
         const incident = service.errors > 0 ? incidentOf(service, "errors") : undefined;
-        return <Line values={service.errorsOverTime} marked={incident && markedOf(table, incident)} kind="errors" />;
+        const errors = lineOf(service.steps, "errors");
+        return <Line values={errors} marked={incident && markedOf(table, incident)} kind="errors" />;
       },
     },
     {

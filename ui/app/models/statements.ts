@@ -1,6 +1,6 @@
 // The statements of the view Models.
 
-import { percentile, text, time, weighted } from "../ask/sql.ts";
+import { ERROR_RATIO, percentile, text, time, weighted } from "../ask/sql.ts";
 import type { Order } from "../parts/table.tsx";
 import type { Range } from "../time.ts";
 import { IS_UNPRICED } from "./usage.ts";
@@ -39,7 +39,7 @@ const SUMMED = ["calls", "input_tokens", "cached_tokens", "output_tokens", "cost
 /** The busiest rows of {@link groupsStatement}. Each also has the sums of all rows, in columns that begin with `all_`. */
 export function listedGroupsStatement(range: Range): string {
   const sums = SUMMED.map((column) => `sum(${column}) OVER () AS all_${column}`);
-  return `SELECT *, ${sums.join(", ")} FROM (${groupsStatement(range)})
+  return `SELECT *, ${ERROR_RATIO}, ${sums.join(", ")} FROM (${groupsStatement(range)})
 ORDER BY calls DESC, model, service LIMIT ${GROUPS_MAX + 1}`;
 }
 

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import type { Release } from "../ask/analysis.ts";
 import { POD, VERSION } from "../ask/traceql.ts";
-import { exportStatement, type Plan, type Service, UNSET } from "../home/data.ts";
+import { exportStatement, lineOf, type Plan, type Rates, type Service, UNSET } from "../home/data.ts";
 import { plain } from "../metrics/plot.tsx";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Tabs } from "../parts/tabs.tsx";
@@ -102,8 +102,8 @@ function Charts({
 }) {
   const place = usePlace();
   const [cursor, move] = useState<number | null>(null);
-  const times = series[0].callsOverTime.map((_, at) => grid.from + (at + 1) * stepMs);
-  const chart = (title: string, show: (value: number) => string, value: (group: Service, at: number) => number) => (
+  const times = series[0].steps.map((_, at) => grid.from + (at + 1) * stepMs);
+  const chart = (title: string, show: (value: number) => string, key: keyof Rates | "p95") => (
     <div>
       <h3>{title}</h3>
       <TimePlot
@@ -113,7 +113,7 @@ function Charts({
         drawnAt="middle"
         lines={series.map((group) => ({
           name: groupLabel(group.name),
-          values: Float64Array.from(times, (_, at) => value(group, at)),
+          values: Float64Array.from(lineOf(group.steps, key)),
         }))}
         markers={releases.map(({ time, version }) => ({ ms: time * 1000, label: version }))}
         style="lines"
@@ -130,9 +130,9 @@ function Charts({
   );
   return (
     <div class="service-charts">
-      {chart("Requests per second", plain, (group, at) => (1000 * group.callsOverTime[at]) / stepMs)}
-      {chart("Error rate", percent, (group, at) => group.errorsOverTime[at] / group.callsOverTime[at])}
-      {chart(isExact ? "p95 duration" : "≈ p95 duration", duration, (group, at) => group.p95OverTime[at])}
+      {chart("Requests per second", plain, "perSecond")}
+      {chart("Error rate", percent, "errorRatio")}
+      {chart(isExact ? "p95 duration" : "≈ p95 duration", duration, "p95")}
     </div>
   );
 }

@@ -81,13 +81,13 @@ function Groups({ within }: { within: Range }) {
       key: "errors",
       name: "Errors",
       isNumber: true,
-      value: (row) => Number(row.errors) / Number(row.calls),
+      value: (row) => row.error_ratio,
       cell: (row) =>
         row.errors === 0 ? (
           "0 %"
         ) : (
           <a class="over" href={hrefOf(row, "failed")} title={`${count(Number(row.errors))} failed`}>
-            {percent(Number(row.errors) / Number(row.calls))}
+            {percent(Number(row.error_ratio))}
           </a>
         ),
       tone: (row) => (row.errors === 0 ? "quiet" : "errors"),
