@@ -377,6 +377,34 @@ test("Why? on an incident leaves out the extra time of a concurrent one", async 
   }
 });
 
+test("Why? on an incident keeps the attributes of a concurrent one apart", async () => {
+  const first = START - 150 * MINUTE;
+  // From the same second on, a new version of `booking` is slow, and so is a new version of `seats` in every other request.
+  const booking = (second) => {
+    const isLate = second >= 200;
+    const own = isLate ? { version: "7.1", ms: 220 } : { version: "7.0", ms: 20 };
+    const seats = isLate && second % 2 === 0 ? { version: "3.1", ms: 710 } : { version: "3.0", ms: 10 };
+    const spans = [
+      { parent: -1, service: "booking", version: own.version, name: "book", start: 0, end: own.ms + seats.ms },
+      { parent: 0, service: "seats", version: seats.version, name: "hold", start: 5, end: 5 + seats.ms },
+    ];
+    return { start: first + second * 1000, spans: spans.map((span) => ({ ...span, kind: SERVER })) };
+  };
+  const bookings = Array.from({ length: 300 }, (_, second) => booking(second));
+  await send(server.receiver, [otlp(roll, bookings)]);
+  for (const [service, own, other] of [
+    ["booking", "7.1", "3.1"],
+    ["seats", "3.1", "7.1"],
+  ]) {
+    await page.goto(`${proxy.url}/ui/?from=${first}&to=${first + 5 * MINUTE}`);
+    await page.getByRole("link", { name: `Why? ${service}` }).click();
+    const values = (name) => page.getByRole("region", { name }).locator(".value");
+    await values("Common attributes").first().waitFor();
+    assert.deepEqual(await values("Common attributes").allTextContents(), [own]);
+    assert.deepEqual(await values("Evidence of other incidents").allTextContents(), [other]);
+  }
+});
+
 test("a trace has the same duration in Search as on its page, whatever the clock of its callee", async () => {
   const first = START - 100 * MINUTE;
   const trace = (millis, skew) => ({

@@ -138,7 +138,7 @@ export function differenceText({ key, value }: Pick<Difference, "key" | "value">
 const BASELINE_MS = 15 * 60_000;
 
 /** The search that compares an incident's spans with the healthy ones before and during it. */
-export function whyOf(place: Place, { kind, query, start, end }: Incident): Place {
+export function whyOf(place: Place, { id, kind, query, start, end }: Incident): Place {
   const [from, to] = [start * 1000, end === null ? LONGEST : end * 1000];
   const earliest = Math.max(0, from - BASELINE_MS);
   const isShort = range(place.params, Date.now()).from > earliest;
@@ -148,5 +148,5 @@ export function whyOf(place: Place, { kind, query, start, end }: Incident): Plac
   if (kind === "traffic") return search({ q: query, as: "series", by: "name" });
   // As spans, one loop of calls would fill the table.
   const as = kind === "repeated_calls" ? "traces" : "";
-  return search({ q: query, why: "1", sel: ALL_SELECTED, during: `${from},${to}`, as });
+  return search({ q: query, why: "1", sel: ALL_SELECTED, during: `${from},${to}`, as, incident: id });
 }

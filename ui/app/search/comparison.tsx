@@ -2,7 +2,7 @@
 // they fail.
 
 import { useLayoutEffect } from "preact/hooks";
-import { type Difference, differences } from "../ask/analysis.ts";
+import { changes, type Difference, differences } from "../ask/analysis.ts";
 import type { Term } from "../ask/rewrite.ts";
 import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { place } from "../place.ts";
@@ -10,6 +10,7 @@ import { clock, count, type Range } from "../time.ts";
 import { change, print } from "../url.ts";
 import { baselineOf } from "./baseline.ts";
 import { isOwnAttribute, serviceOf } from "./columns.ts";
+import { ofOtherIncidents } from "./concurrent.ts";
 import { type Box, comparisonOf, narrowed } from "./data.ts";
 import { ExtraTime, Group } from "./differences.tsx";
 
@@ -26,17 +27,24 @@ interface ComparisonProps {
 }
 
 export function Comparison({ query, range, box, found }: ComparisonProps) {
-  const { during } = place().params;
+  const { during, incident: linked } = place().params;
+  // A selection that the reader drags is no longer the incident.
+  const incident = (box ? box.isIncident : during) ? linked : undefined;
   const load = useLoad(
     async (signal) => {
       const [q, baseline] = await Promise.all([
         narrowed(query, box, signal),
         box ? baselineOf(query, range, box, signal) : query,
       ]);
-      const compared = await differences({ q, ...comparisonOf(baseline, range, box, during) }, signal);
-      return { ...compared, box, baseline, isNarrowed: baseline !== query };
+      const [compared, detected] = await Promise.all([
+        differences({ q, ...comparisonOf(baseline, range, box, during) }, signal),
+        incident ? changes(range, signal) : undefined,
+      ]);
+      const foreign = incident && detected ? ofOtherIncidents(compared.differences, detected.incidents, incident) : [];
+      const own = compared.differences.filter((difference) => !foreign.includes(difference));
+      return { ...compared, differences: own, foreign, box, baseline, isNarrowed: baseline !== query };
     },
-    [query, JSON.stringify([box, comparisonOf(query, range, box, during)])],
+    [query, incident, JSON.stringify([box, comparisonOf(query, range, box, during)])],
   );
   const answer = load.data;
   useLayoutEffect(() => {
@@ -79,6 +87,9 @@ export function Comparison({ query, range, box, found }: ComparisonProps) {
         <>
           <Group title="Common attributes" differences={group("common")} follow={follow} />
           {group("failure").length > 0 && <Group title="Symptoms" differences={group("failure")} follow={follow} />}
+          {answer.foreign.length > 0 && (
+            <Group title="Evidence of other incidents" differences={answer.foreign} follow={follow} />
+          )}
           {answer.omitted > 0 && <p class="measure quiet">{count(answer.omitted)} smaller differences omitted.</p>}
         </>
       )}
