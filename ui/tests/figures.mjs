@@ -405,6 +405,26 @@ test("Why? on an incident keeps the attributes of a concurrent one apart", async
   }
 });
 
+test("on a phone, the map and its table show an incident without scrolling", async () => {
+  const first = START - 90 * MINUTE;
+  const chain = ["edge", "auth", "plan", "quote", "vault"];
+  const call = (second) => {
+    const ms = second < 200 ? 20 : 720;
+    const spanOf = (service, at) => ({ parent: at - 1, service, name: "get", kind: SERVER, start: at, end: ms - at });
+    return { start: first + second * 1000, spans: chain.map(spanOf) };
+  };
+  const calls = Array.from({ length: 300 }, (_, second) => call(second));
+  await send(server.receiver, [otlp(roll, calls)]);
+  const phone = await browser.newPage({ viewport: { width: 390, height: 800 } });
+  phone.setDefaultTimeout(PATIENCE);
+  await phone.goto(`${proxy.url}/ui/services?from=${first}&to=${first + 5 * MINUTE}`);
+  for (const shown of [phone.locator(".graph .origin", { hasText: "vault" }), phone.locator("td.incident a")]) {
+    const { x, width } = await shown.boundingBox();
+    assert.ok(x >= 0 && x + width <= 390, String(shown));
+  }
+  await phone.close();
+});
+
 test("a trace has the same duration in Search as on its page, whatever the clock of its callee", async () => {
   const first = START - 100 * MINUTE;
   const trace = (millis, skew) => ({

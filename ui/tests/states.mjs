@@ -223,6 +223,17 @@ test("Live has each span once after a new column, a cut connection and an ended 
   await page.getByText("3 matches since").waitFor();
 });
 
+test("on a phone, Live shows the name and the status of a span without scrolling", async () => {
+  const fail = await follow("phone");
+  await page.setViewportSize({ width: 390, height: 800 });
+  await fail("narrow");
+  await listed().getByText("narrow").waitFor();
+  for (const name of ["narrow", "refused"]) {
+    const { x, width } = await page.getByRole("cell", { name, exact: true }).boundingBox();
+    assert.ok(x >= 0 && x + width <= 390, name);
+  }
+});
+
 test("Live marks an interruption that is too long to replay", async () => {
   await follow("gap");
   proxy.isDown = true;

@@ -138,6 +138,14 @@ test("services stand right of their callers, and no two on the same place", () =
   assert.equal(layout([]).services.size, 0);
 });
 
+test("a long name widens only its own column of the map", () => {
+  const calls = ["a b", "b long", "b c", "c d"].map((edge) => edge.split(" "));
+  const edges = calls.map(([client, server]) => ({ client, server, calls: 1 }));
+  const { services, width } = layout(edges, (name) => (name === "long" ? 300 : 100), 80);
+  const boxes = ["a", "b", "c", "d"].map((name) => `${services.get(name)?.x}+${services.get(name)?.width}`);
+  assert.deepEqual([boxes, width], [["0+100", "180+100", "360+300", "740+100"], 840]);
+});
+
 test("one span beside many shows its number", () => {
   const work = (spans: number, critical = 0, longest = 0) => ({ spans, total: critical, critical, longest });
   assert.equal(workText(work(402, 402 * 8.7e6), work(1)), "402 × 8.7 ms");

@@ -8,7 +8,7 @@ import { figuresText, toneOf } from "../home/incident.ts";
 import { isFailing } from "../home/names.ts";
 import { count, duration, percent } from "../time.ts";
 import { incidentAt, keyOf, type Pair } from "./data.ts";
-import { BOX, type Layout, layout, type Point } from "./layout.ts";
+import { BOX, type Box, type Layout, layout, type Point } from "./layout.ts";
 
 /** A graph with more nodes is unreadable. */
 export const NODES_MAX = 60;
@@ -41,21 +41,27 @@ interface Props {
 
 export function Graph({ pairs, focus, hrefOf, choose, incidents = [], totals }: Props) {
   const drawn: Layout<Pair> = useMemo(
-    () => layout(pairs, boxWidth(pairs), pairs.some(({ wait }) => wait) ? QUEUE_GAP : BOX.gapX),
+    () => layout(pairs, (name) => boxWidth(name, pairs), pairs.some(({ wait }) => wait) ? QUEUE_GAP : 0),
     [pairs.length, pairs[0], focus],
   );
   const most = Math.max(...pairs.map(({ calls }) => calls));
   const wide = ({ calls }: Pair) => 1.2 + LINE_MAX * Math.sqrt(calls / most);
   const callers = new Map<string, Pair[]>();
   for (const pair of pairs) callers.set(pair.server, [...(callers.get(pair.server) ?? []), pair]);
+  const incidentOf = (name: string) => incidentAt(name, incidents, callers.get(name)?.[0].dependency);
+  const origins = [...drawn.services].flatMap(([name, box]) => (incidentOf(name) ? [box] : []));
+  const lastOrigin = origins.sort((a, b) => b.x - a.x).at(0);
   const region = useRef<HTMLDivElement>(null);
-  // The first columns often have one service each, so a phone would show a nearly empty box. Begin at the fullest.
+  // A graph that does not fit scrolls to its highlighted nodes. Without any, a phone begins at the fullest column,
+  // because the first ones often have one service each.
   useLayoutEffect(() => {
     const element = region.current;
-    if (!element || element.clientWidth >= NARROW_MAX) return;
-    const right = (fullestColumn(drawn) + drawn.boxWidth + 4) * (element.scrollWidth / (drawn.width + 4));
-    element.scrollLeft = right - element.clientWidth;
-  }, [drawn]);
+    if (!element) return;
+    const box = lastOrigin ?? (element.clientWidth < NARROW_MAX ? inFullestColumn(drawn) : undefined);
+    if (!box) return;
+    const scale = element.scrollWidth / (drawn.width + 4);
+    element.scrollLeft = (box.x + box.width + 4) * scale - element.clientWidth;
+  }, [drawn, lastOrigin]);
   return (
     <section class="card graph" aria-label="Service map">
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls must be reached by keys. */}
@@ -91,15 +97,15 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [], totals }: 
               </a>
             );
           })}
-          {[...drawn.services].map(([name, { x, y }]) => (
+          {[...drawn.services].map(([name, { x, y, width }]) => (
             <Service
               key={name}
               name={name}
               x={x}
               y={y}
               calls={callers.get(name) ?? []}
-              width={drawn.boxWidth}
-              incident={incidentAt(name, incidents, callers.get(name)?.[0].dependency)}
+              width={width}
+              incident={incidentOf(name)}
               totals={totals?.find((service) => service.name === name)}
               isFocus={name === focus}
               choose={choose}
@@ -111,20 +117,20 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [], totals }: 
   );
 }
 
-/** Returns a width in which the longest name fits. */
-function boxWidth(pairs: Pair[]): number {
-  const longest = pairs.reduce((most, { client, server }) => Math.max(most, client.length, server.length), 0);
+/** Returns a width in which the name and the figures of a node fit. */
+function boxWidth(name: string, pairs: Pair[]): number {
+  const isDependency = pairs.some(({ server, dependency }) => dependency && server === name);
   return Math.max(
-    pairs.some(({ dependency }) => dependency) ? DEPENDENCY_WIDTH : BOX.width,
-    Math.ceil(22 + LETTER * Math.min(longest, LETTERS_MAX)),
+    isDependency ? DEPENDENCY_WIDTH : BOX.width,
+    Math.ceil(22 + LETTER * Math.min(name.length, LETTERS_MAX)),
   );
 }
 
-/** Returns the left edge of the column with the most services. */
-function fullestColumn({ services }: Layout<Pair>): number {
-  const counts = new Map<number, number>();
-  for (const { x } of services.values()) counts.set(x, (counts.get(x) ?? 0) + 1);
-  return [...counts].sort((a, b) => b[1] - a[1])[0]?.[0] ?? 0;
+/** Returns a box of the column with the most services. */
+function inFullestColumn({ services }: Layout<Pair>): Box | undefined {
+  const boxes = [...services.values()];
+  const neighbours = (box: Box) => boxes.filter(({ x }) => x === box.x).length;
+  return boxes.toSorted((a, b) => neighbours(b) - neighbours(a))[0];
 }
 
 /** A smooth line from left to right through the points. A call back to the left goes below. */

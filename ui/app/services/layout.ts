@@ -12,17 +12,23 @@ export interface Point {
   y: number;
 }
 
+/** The left edge, the middle and the width of a service. */
+export interface Box extends Point {
+  width: number;
+}
+
 export interface Layout<T extends Call> {
-  /** The left edge and the middle of each service. */
-  services: Map<string, Point>;
+  services: Map<string, Box>;
   /** The points through which the line of each call goes. */
   lines: { call: T; points: Point[] }[];
   width: number;
   height: number;
-  boxWidth: number;
 }
 
 export const BOX = { width: 180, height: 40, gapX: 76, gapY: 18 };
+/** With more columns, the gaps between them are narrower. */
+const ROOMY_COLUMNS_MAX = 5;
+const NARROW_GAP = 48;
 const SWEEPS = 12;
 
 /** A service, or a bend of a line that passes this column. */
@@ -34,7 +40,8 @@ interface Place {
   y: number;
 }
 
-export function layout<T extends Call>(calls: T[], boxWidth = BOX.width, gapX = BOX.gapX): Layout<T> {
+/** A column is as wide as its widest service. `leastGap` leaves room for labels between the columns. */
+export function layout<T extends Call>(calls: T[], widthOf = (_: string) => BOX.width, leastGap = 0): Layout<T> {
   const all = [...calls].sort((a, b) => b.calls - a.calls);
   const names = [...new Set(all.flatMap(({ client, server }) => [client, server]))];
   const forward = withoutCircles(names, all);
@@ -60,22 +67,27 @@ export function layout<T extends Call>(calls: T[], boxWidth = BOX.width, gapX = 
     bends.set(call, way);
   }
   const height = arrange(places);
-  const x = (place: Place) => place.column * (boxWidth + gapX);
+  const widths: number[] = [];
+  for (const { name, column } of services.values()) widths[column] = Math.max(widths[column] ?? 0, widthOf(name));
+  const gap = Math.max(leastGap, widths.length > ROOMY_COLUMNS_MAX ? NARROW_GAP : BOX.gapX);
+  const edges = [0];
+  for (const width of widths) edges.push(edges[edges.length - 1] + width + gap);
+  const x = ({ column }: Place) => edges[column];
+  const right = ({ column }: Place) => edges[column] + widths[column];
   const lines = all.map((call) => {
     const [from, to] = [services.get(call.client) as Place, services.get(call.server) as Place];
     const way = (bends.get(call) ?? []).flatMap((bend) => [
       { x: x(bend), y: bend.y },
-      { x: x(bend) + boxWidth, y: bend.y },
+      { x: right(bend), y: bend.y },
     ]);
-    return { call, points: [{ x: x(from) + boxWidth, y: from.y }, ...way, { x: x(to), y: to.y }] };
+    return { call, points: [{ x: right(from), y: from.y }, ...way, { x: x(to), y: to.y }] };
   });
-  const last = Math.max(0, ...places.map(({ column }) => column));
+  const boxOf = (place: Place): Box => ({ x: x(place), y: place.y, width: widths[place.column] });
   return {
-    services: new Map([...services].map(([name, place]) => [name, { x: x(place), y: place.y }])),
+    services: new Map([...services].map(([name, place]) => [name, boxOf(place)])),
     lines,
-    width: last * (boxWidth + gapX) + boxWidth,
+    width: Math.max(0, ...places.map(right)),
     height,
-    boxWidth,
   };
 }
 

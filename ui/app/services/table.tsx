@@ -75,6 +75,7 @@ export function Pairs({
   const incident: Column<Pair> = {
     key: "incident",
     name: "Incident in callee",
+    kind: "incident",
     cell: ({ server, dependency }) => {
       const found = incidentAt(server, incidents, dependency);
       return (
@@ -138,7 +139,7 @@ export function Pairs({
   ];
   return (
     <section class="card list" aria-label="Calls">
-      <Table label="Calls, table" columns={columns} rows={pairs} keyOf={keyOf} order="-calls" />
+      <Table label="Calls, table" columns={columns} rows={pairs} keyOf={keyOf} order="-calls" kind="edges" />
     </section>
   );
 }

@@ -1,5 +1,6 @@
 // Live: the matches of a query as they arrive, newest on top.
 
+import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { spanKey } from "../ask/errors.ts";
 import { useKeys } from "../keys.ts";
@@ -31,6 +32,12 @@ const FIXED = [
 ];
 
 const STATES = { connecting: "Connecting…", following: "Following", failed: "Not connected" };
+
+const PHONE_WIDTH_MAX = 600;
+
+interface Column extends GridColumn {
+  cell: (match: Match) => ComponentChildren;
+}
 
 /** The tail that was shown last. */
 let latest: Tail | undefined;
@@ -93,37 +100,50 @@ export function Live() {
     latest = undefined;
     open(change(place, { q: next.trim() || ALL }));
   };
-  const grid: GridColumn[] = [
-    { name: "End", width: 120 },
-    { name: "Duration", width: 84, isNumber: true },
-    { name: "Service", width: 190 },
-    { name: "Name", width: 320 },
-    { name: "Status", width: attributes.length > 0 ? 260 : 480 },
-    ...attributes.map((name) => ({ name: name.replace(/^(span|resource)\./, ""), width: 170 })),
+  const times: Column[] = [
+    { name: "End", width: 120, cell: ({ span, end }) => (span.start_time ? clock(end, utc, true) : "") },
+    {
+      name: "Duration",
+      width: 84,
+      isNumber: true,
+      cell: ({ span }) => (span.duration_nanos === null ? "–" : duration(Number(span.duration_nanos))),
+    },
   ];
-  const cell = (row: number, column: number) => {
-    const { span, end } = shown[row];
-    if (column === 0) return span.start_time ? clock(end, utc, true) : "";
-    if (column === 1) return span.duration_nanos === null ? "–" : duration(Number(span.duration_nanos));
-    if (column === 2) return <b class={span.status === "error" ? "bad" : ""}>{span["resource.service.name"]}</b>;
-    if (column === 3) {
-      return (
-        <a href={print(traceOf(shown[row]))} dir="auto">
-          {String(span.name || "(no name)").slice(0, 200)}
-        </a>
-      );
-    }
-    if (column === 4) {
+  const service: Column = {
+    name: "Service",
+    width: 190,
+    cell: ({ span }) => <b class={span.status === "error" ? "bad" : ""}>{span["resource.service.name"]}</b>,
+  };
+  const name: Column = {
+    name: "Name",
+    width: 320,
+    cell: (match) => (
+      <a href={print(traceOf(match))} dir="auto">
+        {String(match.span.name || "(no name)").slice(0, 200)}
+      </a>
+    ),
+  };
+  const status: Column = {
+    name: "Status",
+    width: attributes.length > 0 ? 260 : 480,
+    cell: ({ span }) => {
       const reason = String(span.status_message || tail.reasons.get(spanKey(span)) || span.status);
       return (
         <span class={span.status === "error" ? "bad" : "quiet"} title={reason.slice(0, 2000)}>
           {reason.slice(0, 200)}
         </span>
       );
-    }
-    const value = span[attributes[column - 5]];
-    return value === undefined ? <i class="quiet">not loaded</i> : String(value ?? "–").slice(0, 200) || '""';
+    },
   };
+  const attribute = (key: string): Column => ({
+    name: key.replace(/^(span|resource)\./, ""),
+    width: 170,
+    cell: ({ span }) =>
+      span[key] === undefined ? <i class="quiet">not loaded</i> : String(span[key] ?? "–").slice(0, 200) || '""',
+  });
+  // A phone has room for two columns.
+  const fixed = innerWidth <= PHONE_WIDTH_MAX ? [name, status, service, ...times] : [...times, service, name, status];
+  const grid = [...fixed, ...attributes.map(attribute)];
   const last = (values: number[]) => values.slice(-10).reduce((sum, value) => sum + value, 0) / 10;
   return (
     <div class="page">
@@ -197,7 +217,7 @@ export function Live() {
             label="Matches, newest first"
             columns={grid}
             rows={shown.length}
-            cell={cell}
+            cell={(row, column) => grid[column].cell(shown[row])}
             active={active}
             choose={choose}
             height={620}
