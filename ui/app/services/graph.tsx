@@ -12,7 +12,7 @@ import { BOX, type Box, type Layout, layout, type Point } from "./layout.ts";
 
 /** A graph with more nodes is unreadable. */
 export const NODES_MAX = 60;
-/** A wide graph is drawn smaller, but not below this part of its size. */
+/** A large graph is drawn smaller, but not below this part of its size. */
 const SCALE_MIN = 0.68;
 /** Pixels of the line with most calls. */
 const LINE_MAX = 9;
@@ -69,7 +69,10 @@ export function Graph({ pairs, focus, hrefOf, choose, incidents = [], totals }: 
         <svg
           width={drawn.width + 4}
           height={drawn.height + 8}
-          style={{ minWidth: `${Math.round(SCALE_MIN * drawn.width)}px` }}
+          style={{
+            minWidth: `${Math.round(SCALE_MIN * drawn.width)}px`,
+            minHeight: `${Math.round(SCALE_MIN * drawn.height)}px`,
+          }}
           viewBox={`-2 -4 ${drawn.width + 4} ${drawn.height + 8}`}
           role="group"
           aria-label="Services and their calls"

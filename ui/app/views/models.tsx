@@ -95,7 +95,7 @@ function Groups({ within }: { within: Range }) {
     figure("p50_nanos", "p50", duration, "minor"),
     figure("p95_nanos", "p95", duration, "minor"),
     ...usageColumns(rows),
-    ...(total.uncounted > 0 ? [figure("uncounted", UNCOUNTED)] : []),
+    ...(total.uncounted > 0 ? [figure("uncounted", UNCOUNTED, count, "minor")] : []),
   ];
   return (
     <>
@@ -172,7 +172,7 @@ function Conversations({ within }: { within: Range }) {
     columns.push(number("Cost", (row) => `${isLow(row) ? "≥ " : ""}${costText(row.cost)}`));
   }
   if (conversations.some((row) => row.callsWithoutCounts > 0)) {
-    columns.push(number(UNCOUNTED, (row) => count(row.callsWithoutCounts)));
+    columns.push(number(UNCOUNTED, (row) => count(row.callsWithoutCounts), "minor"));
   }
   const title = hasCosts ? "Most expensive conversations" : "Conversations with the most tokens";
   return (
