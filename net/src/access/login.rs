@@ -45,10 +45,15 @@ const FORM: &str = r#"<!DOCTYPE html>
 <meta name="viewport" content="width=device-width">
 <title>Skein: log in</title>
 <style>
-:root { color-scheme: light dark; font: 16px system-ui, sans-serif }
-form { max-width: 24rem; margin: 15vh auto; display: grid; gap: .75rem }
-input, button, .account { font: inherit; padding: .5rem }
-.account { border: 1px solid; border-radius: .25rem; text-align: center }
+:root { color-scheme: light dark; font: 14px/1.4 Inter, system-ui, sans-serif; color: light-dark(#15171c, #eceef2); background: light-dark(#f6f6f4, #0f1114); --line: light-dark(#a3a8b3, #6d7380); --accent: light-dark(#2c53c4, #93abff) }
+form { max-width: 22rem; margin: 15vh auto; padding: 1.75rem; display: grid; gap: .75rem; background: light-dark(#fff, #15181d); border: 1px solid light-dark(#e4e4df, #272b33); border-radius: 10px }
+h1, p { margin: 0 }
+h1 { font-size: 1.3rem }
+input, button, .account { font: inherit; color: inherit; padding: .6rem; background: none; border: 1px solid var(--line); border-radius: 7px }
+button { color: light-dark(#fff, #0f1114); background: var(--accent); border-color: var(--accent); font-weight: 560; cursor: pointer }
+.account { text-align: center; text-decoration: none }
+[role=alert] { color: light-dark(#b4380f, #ff946f) }
+:focus-visible { outline: 2px solid var(--accent); outline-offset: 1px }
 </style>
 <form method="post">
 <h1>Skein</h1>
