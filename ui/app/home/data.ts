@@ -231,10 +231,11 @@ function fromSpans(plan: Plan): string {
   const { grid, stepMs } = plan;
   const { key, alias, where } = grouping(plan);
   const step = `INTERVAL '${stepMs} milliseconds'`;
-  return `SELECT ${alias}, time, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
-FROM (SELECT ${key} AS ${alias}, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) + ${step} AS time, ${SKETCH} AS sketch
+  // Adding an interval is slow, so it is done for each step and not for each span.
+  return `SELECT ${alias}, step_start + ${step} AS time, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
+FROM (SELECT ${key} AS ${alias}, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) AS step_start, ${SKETCH} AS sketch
   FROM ${entries(plan)}${where} GROUP BY 1, 4)
-GROUP BY ${alias}, ROLLUP (time)`;
+GROUP BY ${alias}, ROLLUP (step_start)`;
 }
 
 function fromRollups(plan: Plan, perStep: boolean): string {

@@ -36,10 +36,13 @@ export interface SlowTrace {
  * batch job cannot. Nor can traces of a single span, such as long polls.
  */
 export async function slowest(range: Range, signal: AbortSignal): Promise<SlowTrace[]> {
+  // With one window for both functions, the server divides the traces into operations only once.
+  const operation = `PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id
+       ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING`;
   const rows = await sql(
     `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, duration_nanos AS nanos,
-       row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id) AS nth,
-       count(CASE WHEN span_count > 1 THEN weight END) OVER (PARTITION BY root_service_name, root_name) / 10.0 AS places
+       row_number() OVER (${operation}) AS nth,
+       count(CASE WHEN span_count > 1 THEN weight END) OVER (${operation}) / 10.0 AS places
        FROM ${tracesByRoot(range)})
      ORDER BY nth > 2 AND nth > places, nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
     signal,
