@@ -168,6 +168,10 @@ impl Distributor {
             .then_some(after)
     }
 
+    pub(crate) fn limits(&self) -> Arc<dyn LimitsSource> {
+        self.limits.clone()
+    }
+
     /// Returns the current ingestion rules of `tenant`.
     pub(crate) fn rules(&self, tenant: &TenantId) -> Rules {
         self.limits.rules(tenant)

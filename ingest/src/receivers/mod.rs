@@ -244,8 +244,8 @@ impl Receiver {
     /// Returns what reports the refusals of a request with these headers.
     fn reporter(&self, headers: &HeaderMap, protocol: Protocol) -> Reporter {
         let tenant = tenant::select(self.multitenancy_enabled, headers).ok();
-        let has_rules = tenant.as_ref().is_some_and(|it| !self.distributor.rules(it).is_empty());
-        Reporter { refused: self.refused().clone(), tenant, protocol, has_rules }
+        let limits = Some(self.distributor.limits());
+        Reporter { refused: self.refused().clone(), tenant, protocol, limits }
     }
 
     /// Reports a request that this port does not support, unless it is a probe that has no spans.

@@ -199,7 +199,7 @@ impl<G: Gate> Gate for CountingGate<G> {
                 refused: self.refused.clone(),
                 tenant: tenant::select(self.multitenancy_enabled, &request.headers).ok(),
                 protocol: Protocol::of(&request.headers),
-                has_rules: false,
+                limits: None,
             };
             match &status {
                 Some(status) => reporter.report(reason, &status.message()),

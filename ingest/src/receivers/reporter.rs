@@ -1,7 +1,7 @@
 //! Reports the data of one sender that is refused or dropped. The sender is told too, but the
 //! operator of the server usually cannot see its log.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use skein_base::tenant::TenantId;
 use tracing::field::display;
@@ -10,7 +10,7 @@ use super::{
     Refusal,
     refusals::{Protocol, Reason, RefusedRequests},
 };
-use crate::foreign::logs::LoggedEvents;
+use crate::{foreign::logs::LoggedEvents, limits::LimitsSource};
 
 /// The minimum time between two warnings for the same tenant, reason and transport.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -20,15 +20,14 @@ const FILTER_INTERVAL: Duration = Duration::from_secs(3_600);
 const CAUSE_CHARS_MAX: usize = 500;
 
 /// Counts and logs the refusals of one request or stream.
-#[derive(Debug)]
 pub(super) struct Reporter {
     pub(super) refused: RefusedRequests,
     /// None if the request names no valid tenant.
     pub(super) tenant: Option<TenantId>,
     pub(super) protocol: Protocol,
-    /// True if the tenant has ingestion rules. They cannot be applied to a malformed request, so a cause
-    /// that may quote it is not logged.
-    pub(super) has_rules: bool,
+    /// The source of ingestion rules. They cannot be applied to a malformed request, so a cause that may
+    /// quote it is not logged if the tenant has some. None if no cause quotes a body.
+    pub(super) limits: Option<Arc<dyn LimitsSource>>,
 }
 
 impl Reporter {
@@ -59,7 +58,7 @@ impl Reporter {
         let [name, _] = reason.labels();
         if self.is_due(name, WARNING_INTERVAL) {
             let may_quote = matches!(reason, Reason::Invalid | Reason::Unsupported);
-            let cause: String = if self.has_rules && may_quote {
+            let cause: String = if may_quote && self.has_rules() {
                 "not logged, because the tenant has ingestion rules; the sender has the error"
                     .into()
             } else {
@@ -110,6 +109,11 @@ impl Reporter {
         }
     }
 
+    fn has_rules(&self) -> bool {
+        let (Some(limits), Some(tenant)) = (&self.limits, &self.tenant) else { return false };
+        !limits.rules(tenant).is_empty()
+    }
+
     fn is_due(&self, reason: &'static str, interval: Duration) -> bool {
         self.refused.throttle.is_due([reason, self.protocol.name()], self.tenant.as_ref(), interval)
     }
@@ -129,5 +133,44 @@ impl Drop for Pending<'_> {
         if let Some(reporter) = self.0 {
             reporter.report(Reason::Cancelled, &"the client left before the response");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use parking_lot::Mutex;
+    use prometheus::Registry;
+    use skein_intake::rules::Rules;
+
+    use super::*;
+    use crate::limits::IngestionLimits;
+
+    #[derive(Default)]
+    struct Reloaded(Mutex<Rules>);
+
+    impl LimitsSource for Reloaded {
+        fn ingestion(&self, _: &TenantId) -> IngestionLimits {
+            IngestionLimits::default()
+        }
+
+        fn rules(&self, _: &TenantId) -> Rules {
+            self.0.lock().clone()
+        }
+    }
+
+    #[test]
+    fn rules_that_are_added_during_a_stream_apply_to_its_log_lines() {
+        let limits = Arc::new(Reloaded::default());
+        let reporter = Reporter {
+            refused: RefusedRequests::new(&Registry::new()).unwrap(),
+            tenant: Some(TenantId::single()),
+            protocol: Protocol::Grpc,
+            limits: Some(limits.clone() as Arc<dyn LimitsSource>),
+        };
+        assert!(!reporter.has_rules());
+        let rules = r#"[{"name": "user", "action": "drop_attributes", "attributes": ["user.id"]}]"#;
+        *limits.0.lock() = Rules::new(serde_json::from_str(rules).unwrap()).unwrap();
+        assert!(reporter.has_rules());
     }
 }

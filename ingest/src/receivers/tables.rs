@@ -60,9 +60,9 @@ impl TableReceiver {
 impl SpanWriter for TableReceiver {
     async fn write(&self, tenant: &TenantId, batch: RecordBatch) -> Result<u64, WriteRefusal> {
         let refused = self.distributor.refused_requests().clone();
-        let has_rules = !self.distributor.rules(tenant).is_empty();
+        let limits = Some(self.distributor.limits());
         let reporter =
-            Reporter { refused, tenant: Some(tenant.clone()), protocol: Protocol::Grpc, has_rules };
+            Reporter { refused, tenant: Some(tenant.clone()), protocol: Protocol::Grpc, limits };
         let stored = reporter.watch(self.store(tenant, batch)).await;
         stored.map_err(|Refusal { error, retry_after }| WriteRefusal { error, retry_after })
     }
