@@ -187,8 +187,8 @@ pub(super) async fn write_spans(
         drop(builder);
         let shared = unpacked_table_bytes(&set.resources) + unpacked_table_bytes(&set.scopes);
         let unpacked = span_bytes.map_or_else(|| unpacked_bytes(&set), |it| it + shared);
-        // Repeated spans are dropped here: sorting puts copies side by side, and the order keeps only
-        // one of them. See `settle_twins` in `engine/spans/src/tree.rs`.
+        // Sorting deduplicates the spans: it makes duplicates adjacent, and keeps one of them.
+        // See `settle_twins` in `engine/spans/src/tree.rs`.
         let ordered = OrderedSpans::of(set, ColumnPolicy::BLOCK);
         Ok((write_block(&ordered)?, unpacked))
     })
