@@ -15,9 +15,10 @@
 //! | | `copying` | lowers the sample rates of copied rows, and masks them |
 //! | | `entries` | collects and sorts postings |
 //!
-//! `run` does step 1, and `IndexJob::attempt` the others.
+//! `run` does step 1, and `attempt` has a function for each of the others.
 //! If a step finds a corrupt block, the indexing job deletes its patches and begins again without it.
 
+mod attempt;
 mod budget;
 mod copying;
 mod downsampling;
@@ -41,29 +42,25 @@ use skein_base::{
     tenant::TenantId,
 };
 use skein_catalog::{
-    BlockMeta, WalRange,
-    manifest::{IndexSegment, Manifest, Totals},
+    BlockMeta,
+    manifest::Manifest,
     meta::is_disk_full,
     ranges::Ranges,
-    segment::{Blocks, DeletionVectors, IndexSegments, IndexedBlock, SegmentWriter},
+    segment::{IndexSegments, SegmentWriter},
 };
-use skein_source::indexed::downsampled_seconds;
 use skein_spans::BlockId;
 
 use self::{
+    attempt::Ending,
     downsampling::Downsampling,
-    inputs::{InputBlock, InputBlocks, Piece},
-    logged::Logged,
-    patches::{Origin, Patches},
-    split::{Found, Search},
-    survey::SurveyedBlock,
+    inputs::{InputBlock, Piece},
+    patches::Patches,
 };
 pub(super) use self::{patches::LONG_TRACE_SECONDS, small::is_small};
 use super::{
-    HIDES_MAX, Job, JobLimits, JobRunner, Outcome, SEGMENT_TIMES_MAX, Work,
+    Job, JobLimits, JobRunner, Outcome, Work,
     deletions::Deletions,
-    earliest_kept_end,
-    outcome::{Change, Downsampled, Indexed, Met},
+    outcome::{Change, Downsampled, Indexed},
     reading::BlockReads,
 };
 
@@ -102,16 +99,6 @@ struct Plan {
     purged_segments: Vec<BlockId>,
     /// The blocks of other segments that need no further change.
     purged_serials: Ranges,
-}
-
-/// The end of one attempt.
-enum Ending {
-    /// Only the report is not written yet.
-    Prepared(Box<(Indexed, SegmentWriter)>),
-    /// These blocks are not new.
-    IndexedBefore(Vec<BlockId>),
-    /// The postings of this many inputs need too much memory.
-    TooLarge(usize),
 }
 
 /// Runs an indexing job, a downsampling job or a purge. Errors: those of the store; `Data` for a corrupt segment,
@@ -160,7 +147,7 @@ pub(super) async fn run(
         });
         let corrupt_before = indexing.reads.corrupt_count();
         let mut patches = Patches::new(&indexing);
-        let ending = indexing.attempt(&new, inputs_max, &mut patches).await;
+        let ending = attempt::run(&indexing, &new, inputs_max, &mut patches).await;
         if !matches!(ending, Ok(Ending::Prepared(_))) {
             indexing.reads.forget(&patches.ids());
             patches.discard().await;
@@ -198,221 +185,6 @@ impl IndexJob<'_> {
         let origin = input.origin?;
         let segment = self.manifest.segment_of(origin).filter(|it| it.accounts_for(origin))?;
         Some(segment.id)
-    }
-
-    /// Runs steps 2 to 6 on the `new` blocks, and prepares the report.
-    async fn attempt(
-        &self,
-        new: &[Arc<BlockMeta>],
-        inputs_max: usize,
-        patches: &mut Patches,
-    ) -> Result<Ending> {
-        let mut inputs = InputBlocks::of_new(new);
-        let mut split_traces = Found { listed: self.manifest.split.clone(), ..Found::default() };
-        let mut logged = Logged::default();
-
-        // Steps 2 and 3: choose the traces that must be copied. Only this part depends on the kind of
-        // job. Downsampling and purging have no new blocks, so they skip step 2.
-        let mut plan = if let Some(downsampling) = &self.downsampling {
-            downsampling.plan(self, &mut inputs, inputs_max).await?
-        } else if let Work::Purge { segment, .. } = self.job.work {
-            purge::plan_indexed(self, &mut inputs, segment, inputs_max).await?
-        } else {
-            // Step 2: find the split traces, and those for which log records wait.
-            split_traces = match split::find(self, &mut inputs).await? {
-                Search::Found(found) => found,
-                Search::IndexedBefore(ids) => return Ok(Ending::IndexedBefore(ids)),
-            };
-            logged = Box::pin(logged::find(self, &mut inputs, &mut split_traces)).await?;
-            self.runner.release_after(spans_of(new)).await;
-            split_traces.traces.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
-            // Step 3: replace the new blocks that an open deletion changes.
-            purge::plan_new(self, &mut inputs, &hidden_by(split_traces.traces.iter().flatten()))
-                .await?
-        };
-        split_traces.listed.retain(|trace| !self.deletions.deletes(trace.id));
-        let mut vacated_by_input = split_traces.vacating();
-        let mut traces_to_copy = std::mem::take(&mut split_traces.traces);
-
-        // Step 4: choose the small blocks that are merged.
-        let split_rows = hidden_by(traces_to_copy.iter().flatten());
-        let merged = small::choose(self, &mut inputs, &plan, &split_rows).await?;
-        // Two segments that have not been compared yet may share a trace. If its part moves out of
-        // one of them, only the new segment can still find the other part.
-        let is_uncompared = self.manifest.segments.iter().any(|segment| segment.compared_from > 0);
-        let mut rewritten_inputs = merged.inputs.union(&plan.inputs).chain(&logged.inputs);
-        if is_uncompared && rewritten_inputs.any(|&at| inputs[at].serial.is_some()) {
-            split_traces.compared_from = self.manifest.next_serial;
-        }
-
-        // Step 5: copy the traces of steps 2 to 4 to patches. Deleted traces become hidden like the
-        // others, but are not copied.
-        traces_to_copy.extend(plan.pieces.drain(..).chain(merged.pieces).map(|piece| vec![piece]));
-        let newly_hidden = hidden_by(traces_to_copy.iter().flatten());
-        for at in newly_hidden.keys().chain(&merged.inputs).copied().collect::<BTreeSet<_>>() {
-            purge::examine(self, &mut inputs, at).await?;
-        }
-        traces_to_copy.retain(|pieces| !self.deletions.deletes(pieces[0].trace));
-        let sorted_traces = patches::sort(self, &inputs, traces_to_copy);
-        let mut patch_blocks = patches.write(self, &inputs, &plan, &logged, sorted_traces).await?;
-
-        // The last patch replaces the inputs that have no visible rows left.
-        // Only a patch can take over the `wal` of a block, even of one without spans.
-        let is_emptied = |at: usize| {
-            let is_touched = newly_hidden.contains_key(&at) || merged.inputs.contains(&at);
-            let is_hidden = is_touched && inputs[at].visible_spans(newly_hidden.get(&at)) == 0;
-            !patch_blocks.is_empty() && (is_hidden || plan.inputs.contains(&at))
-        };
-        let (emptied, staying): (Vec<usize>, Vec<usize>) =
-            (0..inputs.len()).partition(|&at| is_emptied(at));
-        if let Some((last, _)) = patch_blocks.last_mut() {
-            let metas = || emptied.iter().map(|&at| &inputs[at].meta);
-            last.replaces = metas().map(|meta| meta.id).collect();
-            last.wal = WalRange::merge(metas().flat_map(|meta| meta.wal.clone()).collect());
-        }
-        let deletion_changes = purge::met(self, &inputs, &newly_hidden, &emptied);
-
-        // Step 6: write the segment. Its members are the new blocks that stay, and the patches. It
-        // also gets the deletion vectors of the older blocks that have lost rows.
-        let mut members = Vec::new();
-        let mut hidden_rows = DeletionVectors::default();
-        for at in staying.into_iter().filter(|&at| inputs[at].serial.is_none()) {
-            let serial = self.manifest.next_serial + members.len() as u64;
-            let meta = inputs[at].meta.clone();
-            let hidden = newly_hidden.get(&at).cloned();
-            hidden_rows.0.extend(hidden.clone().map(|rows| (serial, rows)));
-            for position in vacated_by_input.remove(&at).unwrap_or_default() {
-                let serials = &mut split_traces.vacated[position].1;
-                *serials = serials.with(&Ranges::of([serial]));
-            }
-            let origin = if meta.downsampled.is_some() { Origin::Unknown } else { Origin::Itself };
-            let hidden = hidden.unwrap_or_default();
-            members.push(SurveyedBlock { serial, meta, hidden, is_patch: false, origin });
-        }
-        for (meta, origin) in patch_blocks {
-            let (serial, meta) = (self.manifest.next_serial + members.len() as u64, Arc::new(meta));
-            let hidden = Ranges::default();
-            members.push(SurveyedBlock { serial, meta, hidden, is_patch: true, origin });
-        }
-        for (&at, rows) in &newly_hidden {
-            // A block that is downsampled now is dropped as a whole.
-            if let Some(serial) = inputs[at].serial.filter(|_| !inputs[at].is_downsampled_now) {
-                hidden_rows.0.insert(serial, rows.clone());
-            }
-        }
-
-        let mut out = SegmentWriter::new(self.runner.store.clone(), self.tenant, self.job.id);
-        let mut segment = None;
-        if !members.is_empty() {
-            let count = new.len().max(plan.inputs.len());
-            let surveyed = survey::read(self, &members, count > 1, &mut out).await?;
-            let Some(surveyed) = surveyed else { return Ok(Ending::TooLarge(count)) };
-            let (mut sections, blocks);
-            (sections, blocks, out) = surveyed.write(self, &members, out).await?;
-            if let (Some(downsampling), Some(tables)) = (&self.downsampling, &mut sections.tables) {
-                Box::pin(downsampling.count_discarded(
-                    self,
-                    &inputs,
-                    &plan,
-                    &newly_hidden,
-                    tables,
-                    &mut out,
-                ))
-                .await?;
-            }
-            let sections = IndexSegment {
-                compared_from: split_traces.compared_from,
-                ..self.with_inputs(sections, &inputs, &plan, &deletion_changes)
-            };
-            segment = Some(self.describe(sections, &blocks, &hidden_rows, &mut out)?);
-        }
-
-        // The report, from which the scheduler computes the next manifest.
-        let of_patch =
-            |member: &SurveyedBlock| member.is_patch.then_some((member.serial, member.meta.id));
-        let of_emptied = |&at: &usize| (inputs[at].serial, inputs[at].meta.clone());
-        let indexed = Indexed {
-            first_serial: self.manifest.next_serial,
-            segment,
-            blocks: new.iter().map(|meta| meta.id).collect(),
-            patches: members.iter().filter_map(of_patch).collect(),
-            emptied: emptied.iter().map(of_emptied).collect(),
-            split: split_traces.listed,
-            vacated: self.manifest.vacated_with(split_traces.vacated),
-            examined: split_traces.examined,
-            unreadable: Vec::new(),
-            inputs: Ranges::of(plan.inputs.iter().filter_map(|&at| inputs[at].serial)),
-            downsampled: plan.downsampled,
-            deletions: self.deletions.ids(),
-            met: deletion_changes,
-            purged_segments: plan.purged_segments,
-            purged_serials: plan.purged_serials,
-            log_records: logged.objects,
-        };
-        Ok(Ending::Prepared(Box::new((indexed, out))))
-    }
-
-    /// Adds the facts that follow from the replaced blocks to `segment`.
-    fn with_inputs(
-        &self,
-        segment: IndexSegment,
-        inputs: &InputBlocks,
-        plan: &Plan,
-        met: &[Met],
-    ) -> IndexSegment {
-        let replaced = || plan.inputs.iter().map(|&at| &inputs[at]);
-        // Its tables of discarded spans and its gaps concern the times of spans that no patch has.
-        let mut times: Ranges = replaced().flat_map(|it| it.times.ranges().to_vec()).collect();
-        let arrival = replaced().map(|it| it.meta.created_unix_nano).max().unwrap_or(0);
-        if self.downsampling.as_ref().is_some_and(|it| it.only.is_some()) {
-            // Kept traces may stay for years. A dropped span with a wrong end must not make queries read them.
-            times = downsampled_seconds(&times, arrival);
-        }
-        let is_complete = |input: &InputBlock| {
-            let segment = input.serial.and_then(|serial| self.manifest.segment_of(serial));
-            input.meta.downsampled.is_none() || segment.is_some_and(|it| it.has_kept_all)
-        };
-        IndexSegment {
-            has_kept_all: self.downsampling.as_ref().is_none_or(|it| it.keeps_all)
-                && inputs.iter().any(InputBlock::has_weights)
-                && inputs.iter().all(is_complete),
-            last_arrival_unix_nano: arrival,
-            times: met.iter().fold(times, |all, met| all.with(&met.times)),
-            stage_nanos: plan.stage_nanos,
-            purged_of: self.deletions.ids(),
-            clean_of: self.deletions.ids(),
-            ..segment
-        }
-    }
-
-    /// Appends the sections `blocks` and `hidden`, and adds them and their sums to `segment`.
-    fn describe(
-        &self,
-        segment: IndexSegment,
-        blocks: &Blocks,
-        hidden: &DeletionVectors,
-        out: &mut SegmentWriter,
-    ) -> Result<IndexSegment> {
-        let all: &[Arc<IndexedBlock>] = &blocks.blocks;
-        let metas = || all.iter().map(|block| &*block.meta);
-        let arrivals = || metas().map(|meta| meta.created_unix_nano);
-        let times: Ranges = all.iter().flat_map(|block| block.times.ranges().to_vec()).collect();
-        Ok(IndexSegment {
-            id: self.job.id,
-            first_arrival_unix_nano: arrivals().min().unwrap_or_default(),
-            last_arrival_unix_nano: arrivals().fold(segment.last_arrival_unix_nano, u64::max),
-            serials: Ranges::of(all.iter().map(|block| block.serial)),
-            times: times.with(&segment.times).coarsened(SEGMENT_TIMES_MAX),
-            hides: Ranges::of(hidden.0.keys().copied()).coarsened(HIDES_MAX),
-            totals: metas().map(Totals::of).fold(Totals::default(), Totals::plus),
-            blocks: out.append(&blocks.encode()?),
-            hidden: if hidden.0.is_empty() { None } else { Some(out.append(&hidden.encode()?)) },
-            has_weights: metas().any(|meta| meta.downsampled.is_some()),
-            has_gaps: metas()
-                .any(|meta| meta.downsampled.is_some_and(|downsampled| downsampled.has_gaps)),
-            kept_until_unix_nano: earliest_kept_end(metas()),
-            ..segment
-        })
     }
 
     async fn report(
