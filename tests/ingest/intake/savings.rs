@@ -242,10 +242,9 @@ fn a_small_sample_has_the_few_spans_with_many_bytes() {
     let mut random = Random::new(seed("a_small_sample_has_the_few_spans"));
     let server = Server::start(nothing_is_cut());
     let client = server.client();
-    // Together they are large enough for the block to have a heap.
     let dumps = (0..4).map(|_| {
         let trace = (u128::from(random.bits()) << 64 | 1).to_be_bytes();
-        let dump: String = (0..80_000).map(|_| char::from(b'0' + random.below(64) as u8)).collect();
+        let dump: String = (0..24_000).map(|_| char::from(b'0' + random.below(64) as u8)).collect();
         let attributes = vec![attribute("dump", text(&dump))];
         Span { attributes, ..otlp::span(trace, 1, 0, "nightly", START, 9) }
     });

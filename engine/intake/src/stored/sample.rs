@@ -14,7 +14,7 @@ use hashbrown::HashMap;
 use prost::Message;
 use skein_base::{error::Result, memory::Reservation};
 use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
-use skein_source::{SourceRef, read::read_reserved, row_sizes::large_column_bytes};
+use skein_source::{SourceRef, read::read_reserved, row_sizes::large_value_bytes};
 use skein_spans::otlp::assemble::TraceAssembler;
 use twox_hash::XxHash64;
 
@@ -161,7 +161,7 @@ impl Pick {
         let metrics = &population.reading.metrics;
         let mut row_bytes = Vec::new();
         if self.favours_large && rows_of(visible.iter()) > self.quota {
-            row_bytes = large_column_bytes(&memory, &source, group, metrics).await?;
+            row_bytes = large_value_bytes(&memory, &source, group, metrics).await?;
         }
         let (traces, discounts) = within_quota(visible, self.quota, &row_bytes);
         let spans = rows_of(traces.iter());
