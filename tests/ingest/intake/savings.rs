@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skein_proto::otlp::{
     collector::trace::v1::ExportTraceServiceRequest,
     common::v1::{ArrayValue, any_value::Value as OtlpValue},
-    trace::v1::Span,
+    trace::v1::{Span, span},
 };
 use skein_testkit::random::Random;
 
@@ -186,6 +186,36 @@ fn large_values_are_charged_by_how_they_compress() {
         let ratio = usage[0]["stored_bytes"].as_f64().unwrap() / alone;
         assert!((0.85..1.15).contains(&ratio), "{tenant}: {alone} alone, but {usage:?}");
     }
+}
+
+#[test]
+fn an_event_attribute_is_not_charged_for_the_times_of_events() {
+    let mut random = Random::new(seed("an_event_attribute_is_not_charged"));
+    // A time takes over three bytes, and the attribute one.
+    let event = |random: &mut Random| span::Event {
+        time_unix_nano: START + random.below(1 << 28),
+        name: "retry".to_owned(),
+        attributes: vec![attribute("shard", text(&format!("s{}", random.below(256))))],
+        ..span::Event::default()
+    };
+    let mut spans: Vec<Span> = Vec::new();
+    for _ in 0..1_500 {
+        let trace = (u128::from(random.bits()) << 64 | 1).to_be_bytes();
+        let events = (0..20).map(|_| event(&mut random)).collect();
+        spans.push(Span { events, ..otlp::span(trace, 1, 0, "op", START, 1 << 28) });
+    }
+    let server = Server::start(nothing_is_cut());
+    let client = server.client();
+    send(client, "with", &otlp::request("shop", spans.clone()));
+    for event in spans.iter_mut().flat_map(|own| &mut own.events) {
+        event.attributes.clear();
+    }
+    send(client, "without", &otlp::request("shop", spans));
+    client.run_indexing();
+    let measured = (stored_bytes(&server, "with") - stored_bytes(&server, "without")) as f64;
+    let rows = sql(client, "with", "SELECT * FROM usage('attribute') WHERE value = 'event.shard'");
+    let ratio = rows[0]["stored_bytes"].as_f64().unwrap() / measured;
+    assert!((0.85..1.15).contains(&ratio), "{measured} measured, but {rows:?}");
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(super) enum Kind {
     Name,
     StatusMessage,
     EventName,
+    /// Each event has one entry with an empty value, so that events share the size of their times evenly.
+    EventTime,
     LinkIds,
 }
 
@@ -388,6 +390,7 @@ impl Visitor for Reader<'_> {
     }
 
     fn event(&mut self, message: &[u8]) -> Result<(), WireError> {
+        self.add_intrinsic(Kind::EventTime, &[]);
         self.add_nested(Scope::Event, Kind::EventName, 2, message)
     }
 

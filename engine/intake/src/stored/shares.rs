@@ -9,7 +9,7 @@
 
 use hashbrown::HashMap;
 use skein_blocks::{native::reader::BlockReader, open_block::OpenBlock};
-use skein_spans::schema::{Column, NestedScope};
+use skein_spans::schema::{Column, EventColumn, NestedScope};
 
 use super::{
     profile::{Field, Kind, Profile},
@@ -57,8 +57,15 @@ enum Columns<'a> {
     Rest,
     Name,
     StatusMessage,
-    Events,
-    Links,
+    /// Those of one event attribute.
+    OwnOfEvents(&'a str),
+    /// Those of all other event attributes.
+    RestOfEvents,
+    EventNames,
+    EventTimes,
+    LinkIds,
+    /// All of links but their ids.
+    RestOfLinks,
     Spans,
     Traces,
     /// Resources and scopes are in the block's index, not in a column.
@@ -72,8 +79,15 @@ impl<'a> Columns<'a> {
                 let has_own = slice.source.schema().attribute_columns(&field.key).next().is_some();
                 if has_own { Self::Own(&field.key) } else { Self::Rest }
             }
-            Kind::Attribute(Scope::Event) | Kind::EventName => Self::Events,
-            Kind::Attribute(Scope::Link) | Kind::LinkIds => Self::Links,
+            Kind::Attribute(Scope::Event) => {
+                let schema = slice.source.schema();
+                let has_own = schema.event_attribute_columns(&field.key).next().is_some();
+                if has_own { Self::OwnOfEvents(&field.key) } else { Self::RestOfEvents }
+            }
+            Kind::EventName => Self::EventNames,
+            Kind::EventTime => Self::EventTimes,
+            Kind::Attribute(Scope::Link) => Self::RestOfLinks,
+            Kind::LinkIds => Self::LinkIds,
             Kind::Attribute(Scope::Resource | Scope::Instrumentation) => Self::Shared,
             Kind::Name => Self::Name,
             Kind::StatusMessage => Self::StatusMessage,
@@ -92,18 +106,32 @@ impl<'a> Columns<'a> {
             }
             Self::Name => vec![Column::Name],
             Self::StatusMessage => vec![Column::StatusMessage],
-            Self::Events => vec![Column::Events, Column::NestedByKey(NestedScope::Event)],
-            Self::Links => vec![Column::Links, Column::NestedByKey(NestedScope::Link)],
+            Self::OwnOfEvents(_) | Self::EventNames | Self::EventTimes => vec![Column::Events],
+            Self::RestOfEvents => vec![Column::Events, Column::NestedByKey(NestedScope::Event)],
+            Self::LinkIds => vec![Column::LinkIds],
+            Self::RestOfLinks => vec![Column::Links, Column::NestedByKey(NestedScope::Link)],
             Self::Spans => schema.columns().into_iter().filter(|it| is_of_span(*it)).collect(),
             Self::Traces => TRACE_COLUMNS.to_vec(),
             Self::Shared => Vec::new(),
         };
-        let events = schema.event_columns();
+        let events: Vec<EventColumn> = match self {
+            Self::OwnOfEvents(key) => {
+                let own = schema.event_attribute_columns(key);
+                own.map(|(at, _)| EventColumn::Attribute(at)).collect()
+            }
+            Self::RestOfEvents => vec![EventColumn::Rest],
+            Self::EventNames => vec![EventColumn::Name],
+            Self::EventTimes => vec![EventColumn::TimeOffset, EventColumn::DroppedAttributes],
+            _ => Vec::new(),
+        };
         let mut size = Size::default();
         for column in columns {
             let large = block.chunk_heap_bytes(group, column, &events) as f64;
             size.all += block.chunk_bytes(group, column, &events) as f64 + large;
             size.large += large;
+        }
+        if self == Self::RestOfLinks {
+            size.all -= block.chunk_bytes(group, Column::LinkIds, &[]) as f64;
         }
         size
     }
