@@ -5,7 +5,8 @@
 //! |---|---|
 //! | `population` | the row groups of a time range, with their spans and bytes |
 //! | `footprint` | the bytes of these in all objects, including the catalog |
-//! | `sample` | chooses row groups and traces, and reads them as OTLP requests |
+//! | `sample` | chooses row groups and traces |
+//! | `requests` | reads these traces as OTLP requests |
 //! | `profile` | the distinct values of these requests, and who has them |
 //! | `shares` | divides stored bytes among the spans and attributes of a profile |
 //! | [`usage`] | bytes by service, attribute value, span name or attribute key |
@@ -14,6 +15,7 @@
 mod footprint;
 mod population;
 mod profile;
+mod requests;
 mod sample;
 mod shares;
 pub mod trial;

@@ -11,16 +11,14 @@
 use std::ops::Range;
 
 use hashbrown::HashMap;
-use prost::Message;
 use skein_base::{error::Result, memory::Reservation};
-use skein_proto::otlp::collector::trace::v1::ExportTraceServiceRequest;
-use skein_source::{SourceRef, read::read_reserved, row_sizes::large_value_bytes};
-use skein_spans::otlp::assemble::TraceAssembler;
+use skein_source::{SourceRef, row_sizes::large_value_bytes};
 use twox_hash::XxHash64;
 
 use super::{
     footprint::Footprint,
     population::{Population, Trace, Unit, rows_of},
+    requests::read_requests,
 };
 
 /// A sample has a row group for this many of its spans, but at least [`GROUPS_MIN`].
@@ -37,9 +35,6 @@ const HEAVY_GROUP_EXCESS: f64 = 0.02;
 const HEAVY_TRACES_MAX: f64 = 128.0;
 /// The stored bytes of a span without large values, roughly.
 const USUAL_SPAN_BYTES: f64 = 64.0;
-
-/// The most spans that exist as messages at a time.
-const ASSEMBLED_ROWS: usize = 4096;
 
 /// A chosen row group.
 #[derive(Debug, Clone, Copy)]
@@ -165,26 +160,8 @@ impl Pick {
         }
         let (traces, discounts) = within_quota(visible, self.quota, &row_bytes);
         let spans = rows_of(traces.iter());
-        let mut requests = Vec::new();
-        if spans > 0 {
-            let schema = source.schema();
-            let columns = schema.columns();
-            let events = schema.event_columns();
-            let rows = joined(&traces);
-            let scratch = memory.another();
-            let reading =
-                read_reserved(&scratch, &source, group, &columns, &events, Some(&rows), metrics);
-            let batch = reading.await?;
-            for start in (0..spans).step_by(ASSEMBLED_ROWS) {
-                let messages = memory.another();
-                let mut assembler = TraceAssembler::within(&messages);
-                let rows = start..spans.min(start + ASSEMBLED_ROWS);
-                assembler.add(&batch, rows, schema, source.resources(), source.scopes())?;
-                let request = ExportTraceServiceRequest { resource_spans: assembler.finish() };
-                memory.grow(request.encoded_len())?;
-                requests.push(request.encode_to_vec());
-            }
-        }
+        let rows = joined(&traces);
+        let requests = read_requests(&memory, &source, group, &rows, metrics).await?;
         let discounted = |trace: &Trace| {
             trace.rows.len() as f64 * discounts.get(&trace.id.0).copied().unwrap_or(1.0)
         };
