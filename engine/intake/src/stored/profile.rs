@@ -28,6 +28,8 @@ const LONG_VALUE_LEVEL: i32 = 3;
 const FLUSH_BYTES: usize = 6;
 /// The bytes that a zstd frame has in any case.
 const FRAME_BYTES: usize = 9;
+/// A shorter text does not compress, so it is not measured. Most rare keys have no more.
+const COMPRESSIBLE_BYTES_MIN: usize = 32;
 /// An index segment lists at most this many values of a field, and none that is longer.
 const LISTED_VALUES_MAX: f64 = 2048.0;
 const LISTED_VALUE_BYTES_MAX: usize = 512;
@@ -74,6 +76,8 @@ struct Distinct {
     bytes: usize,
     /// Known once the profile is measured.
     compressed_bytes: f64,
+    /// Those of one entry at full weight. Known once the profile is measured.
+    weights: Weights,
     is_indexed: bool,
 }
 
@@ -94,8 +98,8 @@ pub(super) struct Owner {
     /// The number of spans that have it, each at its [discount](Profile::discounted).
     pub(super) weight: f64,
     pub(super) received_bytes: usize,
-    /// Its value of the field that [`Profile::of`] was asked for.
-    pub(super) label: Option<Value>,
+    /// The position among the labels of its value of the field that [`Profile::of`] was asked for.
+    pub(super) label: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -108,7 +112,7 @@ pub(super) struct Span {
 }
 
 /// The part of each structure that an entry causes, in units that compare only within the structure.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Weights {
     /// About its bytes in a column.
     pub(super) data: f64,
@@ -122,6 +126,8 @@ pub(super) struct Profile {
     pub(super) entries: Vec<Entry>,
     pub(super) owners: Vec<Owner>,
     pub(super) spans: Vec<Span>,
+    /// The distinct labels of the owners.
+    pub(super) labels: Vec<Value>,
     /// The number of spans of each trace.
     pub(super) traces: HashMap<[u8; 16], u32>,
     values: Vec<Distinct>,
@@ -135,6 +141,8 @@ impl Profile {
         let mut reader = Reader {
             profile: Self::default(),
             labelled,
+            labelled_field: None,
+            labels: HashMap::new(),
             fields: HashMap::new(),
             values: HashMap::new(),
             shared: HashMap::new(),
@@ -170,6 +178,9 @@ impl Profile {
         let mut compressor = zstd::bulk::Compressor::new(1).map_err(failed)?;
         for field in &mut self.fields {
             let text = std::mem::take(&mut field.text);
+            if (1..COMPRESSIBLE_BYTES_MIN).contains(&text.len()) {
+                continue;
+            }
             let bytes = compressor.compress(&text).map_err(failed)?.len();
             field.ratio = bytes.saturating_sub(FRAME_BYTES) as f64 / text.len().max(1) as f64;
         }
@@ -177,6 +188,9 @@ impl Profile {
             value.compressed_bytes = value.bytes as f64 * self.fields[value.field].ratio;
         }
         self.measure_long_values().map_err(failed)?;
+        for value in &mut self.values {
+            value.weights = value.weights_in(&self.fields[value.field]);
+        }
         Ok(self)
     }
 
@@ -201,26 +215,35 @@ impl Profile {
         self.values[entry.value as usize].field
     }
 
-    /// The entries of a value share its text, and each has a code whose length follows from its frequency.
+    /// Returns the weights of `entry`, at the discount of its span.
     pub(super) fn weights(&self, entry: &Entry) -> Weights {
+        let value = &self.values[entry.value as usize];
+        // A resource or scope is stored once, whatever its spans count for.
+        if self.fields[value.field].kind.is_shared() {
+            return value.weights;
+        }
+        let weight = self.owners[entry.owner as usize].weight;
+        let Weights { data, postings, names } = value.weights;
+        Weights { data: weight * data, postings: weight * postings, names: weight * names }
+    }
+}
+
+impl Distinct {
+    /// The entries of a value share its text, and each has a code whose length follows from its frequency.
+    fn weights_in(&self, field: &Field) -> Weights {
         /// Even a constant needs some bits to tell which rows have it.
         const PRESENCE_BITS: f64 = 0.5;
-        let value = &self.values[entry.value as usize];
-        let field = &self.fields[value.field];
-        let count = f64::from(value.count);
-        let text = value.compressed_bytes / count;
+        let count = f64::from(self.count);
+        let text = self.compressed_bytes / count;
         // Values that rarely repeat are stored without a dictionary.
         let repeated = 1.0 - field.distinct as f64 / field.entries as f64;
         let bits = PRESENCE_BITS + repeated * (field.entries as f64 / count).log2();
-        let is_listed = value.bytes <= LISTED_VALUE_BYTES_MAX && field.kind != Kind::LinkIds;
+        let is_listed = self.bytes <= LISTED_VALUE_BYTES_MAX && field.kind != Kind::LinkIds;
         let listed = (LISTED_VALUES_MAX / field.distinct as f64).min(1.0);
-        // A resource or scope is stored once, whatever its spans count for.
-        let weight =
-            if field.kind.is_shared() { 1.0 } else { self.owners[entry.owner as usize].weight };
         Weights {
-            data: weight * (text + bits / 8.0),
-            postings: if value.is_indexed { weight / count } else { 0.0 },
-            names: if is_listed { weight * listed * text } else { 0.0 },
+            data: text + bits / 8.0,
+            postings: if self.is_indexed { 1.0 / count } else { 0.0 },
+            names: if is_listed { listed * text } else { 0.0 },
         }
     }
 }
@@ -229,6 +252,9 @@ impl Profile {
 struct Reader<'a> {
     profile: Profile,
     labelled: Option<(Kind, &'a str)>,
+    /// The position of the field `labelled`, once it has occurred.
+    labelled_field: Option<usize>,
+    labels: HashMap<u64, usize>,
     fields: HashMap<(Kind, u64), usize>,
     values: HashMap<u64, u32>,
     shared: HashMap<(Scope, u64), usize>,
@@ -270,16 +296,21 @@ impl Reader<'_> {
         let KeyValue { key, value } = KeyValue::parse(message)?;
         let value = value.unwrap_or_default();
         let field = self.field(Kind::Attribute(scope), key);
-        self.label(field, || value_of_any(value).single().clone());
+        self.label(field, value, || value_of_any(value).single().clone());
         let mut received_bytes = bytes_field_length(message.len());
         let list = match AnyValue::parse(value)? {
             AnyValue::Array(list) if !list.is_empty() => list,
-            _ => return self.add_scalar(field, value, received_bytes),
+            scalar => {
+                self.add_entry(field, value, has_postings(scalar), received_bytes);
+                return Ok(());
+            }
         };
         let first = self.profile.entries.len();
         let mut items = Fields::new(list);
         while let Some((_, item)) = items.next_field()? {
-            self.add_scalar(field, item.bytes()?, std::mem::take(&mut received_bytes))?;
+            let item = item.bytes()?;
+            let is_indexed = has_postings(AnyValue::parse(item)?);
+            self.add_entry(field, item, is_indexed, std::mem::take(&mut received_bytes));
         }
         if belongs_in_heap(list) {
             self.profile.entries[first..].iter_mut().for_each(|entry| entry.is_large = true);
@@ -287,40 +318,38 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn add_scalar(&mut self, field: usize, any: &[u8], received: usize) -> Result<(), WireError> {
-        let is_indexed = matches!(AnyValue::parse(any)?, AnyValue::String(_) | AnyValue::Int(_));
-        self.add_entry(field, any, is_indexed, received);
-        Ok(())
-    }
-
     fn add_intrinsic(&mut self, kind: Kind, text: &[u8]) {
         let field = self.field(kind, &[]);
-        self.label(field, || Value::from(&*utf8(text)));
+        self.label(field, text, || Value::from(&*utf8(text)));
         self.add_entry(field, text, kind == Kind::Name, 0);
     }
 
     fn field(&mut self, kind: Kind, key: &[u8]) -> usize {
         let fields = &mut self.profile.fields;
+        let labelled = self.labelled;
+        let labelled_field = &mut self.labelled_field;
         *self.fields.entry((kind, XxHash64::oneshot(0, key))).or_insert_with(|| {
-            fields.push(Field {
-                kind,
-                key: utf8(key).into_owned(),
-                entries: 0,
-                distinct: 0,
-                text: Vec::new(),
-                ratio: 1.0,
-            });
+            let key = utf8(key).into_owned();
+            if labelled.is_some_and(|(own_kind, own_key)| own_kind == kind && own_key == key) {
+                *labelled_field = Some(fields.len());
+            }
+            fields.push(Field { kind, key, entries: 0, distinct: 0, text: Vec::new(), ratio: 1.0 });
             fields.len() - 1
         })
     }
 
-    fn label(&mut self, field: usize, value: impl FnOnce() -> Value) {
-        let Field { kind, key, .. } = &self.profile.fields[field];
-        if self.labelled == Some((*kind, key.as_str()))
-            && let Some(owner) = self.profile.owners.last_mut()
-        {
-            owner.label.get_or_insert_with(value);
+    /// Labels the last owner if `field` is the labelled one. `value` decodes `bytes`.
+    fn label(&mut self, field: usize, bytes: &[u8], value: impl FnOnce() -> Value) {
+        if self.labelled_field != Some(field) {
+            return;
         }
+        let Profile { owners, labels, .. } = &mut self.profile;
+        let Some(owner) = owners.last_mut().filter(|owner| owner.label.is_none()) else { return };
+        let label = self.labels.entry(XxHash64::oneshot(0, bytes)).or_insert_with(|| {
+            labels.push(value());
+            labels.len() - 1
+        });
+        owner.label = Some(*label);
     }
 
     fn add_entry(&mut self, at: usize, bytes: &[u8], is_indexed: bool, received_bytes: usize) {
@@ -339,6 +368,7 @@ impl Reader<'_> {
                 count: 0,
                 bytes: bytes.len(),
                 compressed_bytes: 0.0,
+                weights: Weights::default(),
                 is_indexed,
             });
             values.len() as u32 - 1
@@ -368,6 +398,10 @@ impl Reader<'_> {
         }
         self.add_attributes(scope, message)
     }
+}
+
+fn has_postings(value: AnyValue<'_>) -> bool {
+    matches!(value, AnyValue::String(_) | AnyValue::Int(_))
 }
 
 impl Visitor for Reader<'_> {

@@ -149,9 +149,13 @@ impl Shares {
         let spans: f64 = profile.spans.iter().map(|span| profile.weight_of(span)).sum();
         let discount = |id: &[u8; 16]| slice.discounts.get(id).copied().unwrap_or(1.0);
         let traces: f64 = profile.traces.keys().map(discount).sum();
-        let weights: Vec<_> = profile.entries.iter().map(|entry| profile.weights(entry)).collect();
         let mut of_fields = vec![Size::default(); profile.fields.len()];
-        for (entry, own) in profile.entries.iter().zip(&weights) {
+        let mut postings = 0.0_f64;
+        let mut names = 0.0_f64;
+        for entry in &profile.entries {
+            let own = profile.weights(entry);
+            postings += own.postings;
+            names += own.names;
             let size = &mut of_fields[profile.field_of(entry)];
             size.all += own.data;
             size.large += if entry.is_large { own.data } else { 0.0 };
@@ -171,12 +175,13 @@ impl Shares {
             columns.iter().map(|own| stored[own] / estimates[own].all).collect();
 
         let footprint = &slice.footprint;
-        let postings: f64 = weights.iter().map(|own| own.postings).sum();
-        let names: f64 = weights.iter().map(|own| own.names).sum();
-        let of_entries = profile.entries.iter().zip(&weights).map(|(entry, own)| {
+        let per_posting = if postings > 0.0 { footprint.value_postings / postings } else { 0.0 };
+        let per_name = if names > 0.0 { footprint.names / names } else { 0.0 };
+        let of_entries = profile.entries.iter().map(|entry| {
+            let own = profile.weights(entry);
             own.data * factors[profile.field_of(entry)]
-                + footprint.value_postings * own.postings / postings.max(f64::MIN_POSITIVE)
-                + footprint.names * own.names / names.max(f64::MIN_POSITIVE)
+                + own.postings * per_posting
+                + own.names * per_name
         });
         let of_traces = stored[&Columns::Traces]
             + footprint.trace_postings

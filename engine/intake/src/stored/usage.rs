@@ -175,12 +175,12 @@ fn add_by_value(groups: &mut Groups, profile: &Profile, shares: &Shares, weight:
     for (entry, bytes) in profile.entries.iter().zip(&shares.of_entries) {
         of_owners[entry.owner as usize] += bytes;
     }
+    // The last entry is for the spans without a label.
+    let unlabelled = profile.labels.len();
+    let mut of_labels: Vec<Option<Sums>> = (0..=unlabelled).map(|_| None).collect();
     for span in &profile.spans {
-        let label = span.owners.iter().find_map(|&owner| profile.owners[owner].label.as_ref());
-        let label = label.filter(|value| **value != Value::Nil);
-        let sums = groups
-            .entry(label.map(Value::to_string))
-            .or_insert_with(|| Sums { literal: label.and_then(literal), ..Sums::default() });
+        let label = span.owners.iter().find_map(|&owner| profile.owners[owner].label);
+        let sums = of_labels[label.unwrap_or(unlabelled)].get_or_insert_default();
         let part = |owner: usize| of_owners[owner] / profile.owners[owner].weight;
         let stored_bytes = span.owners.into_iter().map(part).sum::<f64>()
             + shares.per_span
@@ -189,6 +189,14 @@ fn add_by_value(groups: &mut Groups, profile: &Profile, shares: &Shares, weight:
         sums.spans += own * weight;
         sums.received_bytes += own * weight * received_bytes(profile, span.owners);
         sums.stored_bytes += own * stored_bytes;
+    }
+    for (at, sums) in of_labels.into_iter().enumerate() {
+        let Some(sums) = sums else { continue };
+        let label = profile.labels.get(at).filter(|value| **value != Value::Nil);
+        groups
+            .entry(label.map(Value::to_string))
+            .or_insert_with(|| Sums { literal: label.and_then(literal), ..Sums::default() })
+            .add(&sums);
     }
 }
 
@@ -219,7 +227,10 @@ fn add_by_key(groups: &mut Groups, profile: &Profile, shares: &Shares, slice: &S
     };
     for (field, sums) in profile.fields.iter().zip(&of_fields) {
         if let Kind::Attribute(scope) = field.kind {
-            groups.entry(Some(format!("{}{}", scope.prefix(), field.key))).or_default().add(sums);
+            groups
+                .entry(Some([scope.prefix(), field.key.as_str()].concat()))
+                .or_default()
+                .add(sums);
             others.received_bytes -= sums.received_bytes;
             others.stored_bytes -= sums.stored_bytes;
         }
