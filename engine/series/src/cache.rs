@@ -19,7 +19,8 @@
 //! The one exception is recorded in the entry: `compare()` leaves out the values of attributes with
 //! a [`HighCardinality`], and such an entry serves only queries that have found the same.
 //!
-//! The counts of incident detection, called baselines here, share the cache. They are exempt from PC-1, and expire.
+//! The counts and answers of incident detection, called baselines here, share the cache. They are exempt from
+//! PC-1, and expire.
 //! The `rows` of SQL scans share it too.
 //!
 //! [`Partial::to_batch`]: super::partial::Partial::to_batch

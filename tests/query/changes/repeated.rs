@@ -94,6 +94,9 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     let saved = |minute, as_rule| saved_row_groups(&engine, &new_engine(), minute, as_rule);
     (0..16).for_each(|minute| write(minute, spans_per_minute));
     assert_eq!(saved(0, false), 0);
+    let (_, read) = wait(engine.changes_over(&engine, &tenant, window_from(0))).unwrap();
+    assert_eq!(read.row_groups, 0, "the same question over the same spans reads nothing");
+    assert!(saved(0, true) > 0);
 
     // A row group is read for its number of spans, and then for its operations. Here a rule uses what
     // a page has counted, and then the page what the rule has.

@@ -103,6 +103,21 @@ impl<'a> AnalysisCache<'a> {
         self.put(if has_all_names { &slot.of_all } else { &slot.of_similar }, slot.version, counts);
     }
 
+    /// Returns the last answer for a window with as many minutes, unless traces were erased since.
+    pub(super) fn answer(&self) -> Option<Vec<u8>> {
+        self.get(&self.answer_name(), self.erasures.to_le_bytes())
+    }
+
+    pub(super) fn put_answer(&self, answer: &[u8]) {
+        self.put(&self.answer_name(), self.erasures.to_le_bytes(), answer);
+    }
+
+    /// The name has no time, so that the answers of a moving window replace each other.
+    fn answer_name(&self) -> String {
+        let seconds = self.window.end_seconds.saturating_sub(self.window.start_seconds);
+        format!("{} answer {}", self.sources.tenant(), seconds / 60)
+    }
+
     /// Returns true if the last analysis of a window of about this length is known to have found a change.
     pub(super) fn had_changes(&self) -> bool {
         self.get(&self.outcome_name(), Version::default()) == Some(vec![1])
@@ -118,7 +133,7 @@ impl<'a> AnalysisCache<'a> {
     }
 }
 
-fn digest(value: impl Hash) -> u64 {
+pub(super) fn digest(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

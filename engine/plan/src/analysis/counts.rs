@@ -20,7 +20,10 @@ mod table;
 
 use std::{
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use skein_base::{
@@ -52,11 +55,17 @@ pub(super) struct Counter {
     /// The services that the window has folded. All later reads fold them too, so that their counts can
     /// be compared with those of the window.
     folded: OnceLock<Vec<Arc<str>>>,
+    is_degraded: AtomicBool,
 }
 
 impl Counter {
     pub(super) fn new(window: Window) -> Self {
-        Self { window, folded: OnceLock::new() }
+        Self { window, folded: OnceLock::new(), is_degraded: AtomicBool::new(false) }
+    }
+
+    /// Returns true if a read has folded services for lack of memory.
+    pub(super) fn is_degraded(&self) -> bool {
+        self.is_degraded.load(Relaxed)
     }
 
     /// Returns the counts of `steps`. Errors: those of the sources, `Exhausted`.
@@ -73,6 +82,7 @@ impl Counter {
         };
         let table = read.table().await?;
         self.folded.get_or_init(|| table.folded_services());
+        self.is_degraded.fetch_or(table.is_degraded, Relaxed);
         table.into_series(steps.len, &analysis.memory)
     }
 }

@@ -12,12 +12,14 @@
 //! |---|---|
 //! | `counts` | spans per step of time and operation |
 //! | `cache` | what one analysis leaves for the next |
+//! | `answers` | when an earlier answer is reused |
 //! | `wanted` | which traces a read asks for, and finding them in a row group |
 //! | `sample` | which blocks and row groups are read, so that the cost has a bound |
 //! | `lowest_ranks` | which of the found traces are kept |
 //! | `large_columns` | which attributes are too large to read as evidence |
 //! | `fill`, `attribute_columns` | turn the rows of these traces into the analysis' own table |
 
+mod answers;
 mod attribute_columns;
 mod cache;
 mod counts;
@@ -42,6 +44,7 @@ use skein_source::{indexed::ALL_SECONDS, set::SourceSet, stats::ScanMetrics};
 use tokio::sync::OnceCell;
 
 use self::{
+    answers::AnswerSlot,
     cache::AnalysisCache,
     counts::Counter,
     large_columns::LargeColumns,
@@ -163,17 +166,30 @@ impl Analysis {
         older: Option<&dyn OlderSources>,
     ) -> BoxFuture<'_, Result<Changes>> {
         Box::pin(async move {
-            let Window { start_seconds: start, end_seconds: end } = window;
-            let downsampled_until = self.downsampled_until(window);
-            let window = Window { start_seconds: downsampled_until.unwrap_or(start), ..window };
+            let asked = window;
+            let Window { start_seconds: start, end_seconds: end } = asked;
+            let downsampled_until = self.downsampled_until(asked);
+            let window = Window { start_seconds: downsampled_until.unwrap_or(start), ..asked };
             if downsampled_until.is_some_and(|until| until >= end) {
                 return Ok(Changes { start, end, downsampled_until, ..Changes::default() });
             }
             let recent = WithinReach::new(self, times_of_changes(window)[0], window);
             let (counter, extended) = (Counter::new(window), OnceLock::new());
             let source = Reads { window, counter, recent, older, extended };
+            let slot = AnswerSlot::of(&source.recent.analysis, asked).await?;
+            if let Some(slot) = &slot
+                && let Some(kept) = slot.get()
+            {
+                return Ok(kept);
+            }
             let found = skein_changes::changes(&source, window, SPANS_MAX).await?;
-            Ok(Changes { start, downsampled_until, ..found })
+            let found = Changes { start, downsampled_until, ..found };
+            // The next analysis may have the memory that this one has lacked.
+            let is_complete = !found.partial_history && !source.counter.is_degraded();
+            if let Some(slot) = slot.filter(|_| is_complete) {
+                slot.put(&found, source.extended.get().is_some());
+            }
+            Ok(found)
         })
     }
 
