@@ -84,25 +84,71 @@ impl Service {
         let named = self.named.iter().map(|(name, cells)| (&**name, cells));
         named.chain(self.folded.iter().map(|cells| ("", cells)))
     }
+
+    fn encode(&self, name: &str, step: usize) -> EncodedService {
+        let mut encoded = EncodedService {
+            name: name.to_owned(),
+            is_folded: self.folded.is_some(),
+            ..EncodedService::default()
+        };
+        for (operation, cells) in self.operations() {
+            let cells = cells.of_step(step);
+            if !cells.is_empty() {
+                encoded.names.push_str(operation);
+                encoded.name_ends.push(encoded.names.len() as u32);
+                encoded.outcomes.extend(cells.iter().map(|it| outcome_of(it.0)));
+                encoded.counts.extend(cells.iter().map(|it| it.1));
+                encoded.cell_ends.push(encoded.counts.len() as u32);
+            }
+        }
+        encoded
+    }
+
+    fn add_encoded(&mut self, step: usize, encoded: &EncodedService) {
+        if encoded.is_folded {
+            self.fold();
+        }
+        let mut name_start = 0;
+        let mut cell_start = 0;
+        for (&name_end, &cell_end) in encoded.name_ends.iter().zip(&encoded.cell_ends) {
+            let cells = self.operation(encoded.names[name_start..name_end as usize].into());
+            let own = cell_start..cell_end as usize;
+            for (&outcome, &count) in encoded.outcomes[own.clone()].iter().zip(&encoded.counts[own])
+            {
+                cells.add(cell_of(step, false, 0) | Cell::from(outcome), count);
+            }
+            name_start = name_end as usize;
+            cell_start = cell_end as usize;
+        }
+    }
 }
 
 /// One step in the cache.
 #[derive(Message)]
 struct EncodedStep {
     #[prost(message, repeated, tag = "1")]
-    operations: Vec<EncodedOperation>,
+    services: Vec<EncodedService>,
 }
 
+/// The operations of a service as columns, so that no operation needs an allocation of its own.
 #[derive(Message)]
-struct EncodedOperation {
+struct EncodedService {
     #[prost(string, tag = "1")]
-    service: String,
-    /// None for a folded service.
-    #[prost(string, optional, tag = "2")]
-    name: Option<String>,
-    #[prost(bytes = "vec", tag = "3")]
+    name: String,
+    #[prost(bool, tag = "2")]
+    is_folded: bool,
+    /// The names of the operations, concatenated.
+    #[prost(string, tag = "3")]
+    names: String,
+    /// For each operation, the end of its name in `names`.
+    #[prost(uint32, repeated, tag = "4")]
+    name_ends: Vec<u32>,
+    /// For each operation, the end of its cells in `outcomes` and `counts`.
+    #[prost(uint32, repeated, tag = "5")]
+    cell_ends: Vec<u32>,
+    #[prost(bytes = "vec", tag = "6")]
     outcomes: Vec<u8>,
-    #[prost(uint64, repeated, tag = "4")]
+    #[prost(uint64, repeated, tag = "7")]
     counts: Vec<u64>,
 }
 
@@ -175,36 +221,17 @@ impl CountTable {
 
     /// Returns the counts of one step. They are empty if it has no spans.
     pub(super) fn encode(&self, step: usize) -> Vec<u8> {
-        let mut operations = Vec::new();
-        for (service, own) in &self.services {
-            for (name, cells) in own.operations().filter(|it| !it.1.of_step(step).is_empty()) {
-                let (outcomes, counts) =
-                    cells.of_step(step).iter().map(|it| (outcome_of(it.0), it.1)).unzip();
-                let name = own.folded.is_none().then(|| name.to_owned());
-                operations.push(EncodedOperation {
-                    service: service.to_string(),
-                    name,
-                    outcomes,
-                    counts,
-                });
-            }
-        }
-        EncodedStep { operations }.encode_to_vec()
+        let services = self.services.iter().map(|(name, own)| own.encode(name, step));
+        EncodedStep { services: services.filter(|it| !it.counts.is_empty()).collect() }
+            .encode_to_vec()
     }
 
     /// Adds a result of [`encode`](Self::encode) to `step`. Errors: `Internal`, `Exhausted`.
     pub(super) fn add_encoded(&mut self, step: usize, bytes: &[u8]) -> Result<()> {
         let decoded = EncodedStep::decode(bytes)
             .map_err(|error| Error::internal("reading cached counts").with_source(error))?;
-        for EncodedOperation { service, name, outcomes, counts } in decoded.operations {
-            let service = self.service(service.into());
-            if name.is_none() {
-                service.fold();
-            }
-            let cells = service.operation(name.unwrap_or_default().into());
-            for (outcome, count) in outcomes.into_iter().zip(counts) {
-                cells.add(cell_of(step, false, 0) | Cell::from(outcome), count);
-            }
+        for encoded in &decoded.services {
+            self.service(encoded.name.as_str().into()).add_encoded(step, encoded);
         }
         self.settle()
     }
@@ -248,6 +275,7 @@ mod tests {
         let memory = Reservation::default();
         let [mut table, mut later] = [(); 2].map(|()| CountTable::new(&[], &memory));
         table.service("pay".into()).operation("charge".into()).add(cell_of(120, true, 63), 7);
+        table.service("pay".into()).operation("prüfen".into()).add(cell_of(120, false, 2), 3);
         table.service("pay".into()).operation("refund".into()).add(cell_of(3, false, 1), 1);
         for id in 0..OPERATIONS_MAX {
             table
@@ -264,9 +292,15 @@ mod tests {
         let found = series
             .iter()
             .map(|it| (&*it.name, it.failed, it.duration_nanos_max, it.counts.clone()));
+        let mut found = Vec::from_iter(found);
+        found.sort();
         assert_eq!(
-            Vec::from_iter(found),
-            [("charge", true, 1 << 63, vec![7, 0]), ("", false, 1024, vec![4000, 5])]
+            found,
+            [
+                ("", false, 1024, vec![4000, 5]),
+                ("charge", true, 1 << 63, vec![7, 0]),
+                ("prüfen", false, 4, vec![3, 0])
+            ]
         );
     }
 }
