@@ -245,7 +245,8 @@ impl Overrides {
 
 impl LimitsSource for Overrides {
     fn ingestion(&self, tenant: &TenantId) -> IngestionLimits {
-        let limits = self.limits(tenant).ingestion_limits();
+        // Each push comes here, so the other limits of the tenant are not copied.
+        let limits = self.tenants.read().of(tenant).unwrap_or(&self.defaults).ingestion_limits();
         match self.distributors.get() {
             Some(distributors) => limits.shared_by(distributors()),
             None => limits,
