@@ -1,9 +1,15 @@
 //! Encodes series as requests of remote write 2.0. A collection has hundreds of thousands of series,
 //! so each is written into the bytes of its request, without a message of its own.
 
-use prost::encoding::{message, uint32};
+use prost::{
+    Message,
+    encoding::{double, message},
+};
 use skein_proto::remote_write_v2::{BucketSpan, Exemplar, Histogram, Metadata, MetricType, Sample};
-use skein_spans::{otlp::wire::write_bytes_field, pool::Pool};
+use skein_spans::{
+    otlp::wire::{write_bytes_field, write_varint},
+    pool::Pool,
+};
 
 use super::messages::{STALE, field};
 use crate::{
@@ -25,8 +31,9 @@ pub struct BatchWriter<'a> {
     samples: usize,
     /// The labels of the last series. The next series often has the same.
     last_labels: LastLabels,
+    samples_writer: SampleWriter,
     /// The following are reused for each series.
-    labels_refs: Vec<u32>,
+    labels_refs: Vec<u8>,
     exemplar: Exemplar,
     series: Vec<u8>,
     done: &'a mut dyn FnMut(&[u8], usize),
@@ -36,11 +43,41 @@ pub struct BatchWriter<'a> {
 struct LastLabels {
     /// None at the start of a request.
     labels: Option<*const [Label]>,
-    /// The symbol of each name and value.
-    refs: Vec<u32>,
+    /// The symbol of each name and value, as varints.
+    refs: Vec<u8>,
     /// The positions in `refs` at which `__name__` and `le` belong.
     name_at: usize,
     le_at: usize,
+}
+
+/// Encodes samples. Their times rarely differ from one sample to the next, so these stay encoded.
+#[derive(Default)]
+struct SampleWriter {
+    /// The timestamp and the start timestamp of the last sample, and their fields.
+    times: (i64, i64),
+    encoded_times: Vec<u8>,
+    sample: Vec<u8>,
+}
+
+impl SampleWriter {
+    fn write(&mut self, value: f64, timestamp: i64, start_timestamp: i64, out: &mut Vec<u8>) {
+        if self.times != (timestamp, start_timestamp) {
+            self.times = (timestamp, start_timestamp);
+            self.encoded_times = Sample { value: 0.0, timestamp, start_timestamp }.encode_to_vec();
+        }
+        self.sample.clear();
+        if value != 0.0 {
+            double::encode(field::VALUE, &value, &mut self.sample);
+        }
+        self.sample.extend_from_slice(&self.encoded_times);
+        write_bytes_field(out, field::SAMPLES, &self.sample);
+    }
+}
+
+/// Appends the symbols of a label as varints.
+fn write_refs(out: &mut Vec<u8>, symbols: &mut Pool, name: &str, value: &str) {
+    write_varint(out, symbols.intern(name.as_bytes()).into());
+    write_varint(out, symbols.intern(value.as_bytes()).into());
 }
 
 /// Returns a table of symbols, whose first must be the empty text.
@@ -67,6 +104,7 @@ impl<'a> BatchWriter<'a> {
             timeseries: Vec::new(),
             samples: 0,
             last_labels: LastLabels::default(),
+            samples_writer: SampleWriter::default(),
             labels_refs: Vec::new(),
             exemplar: Exemplar::default(),
             series: Vec::new(),
@@ -112,18 +150,15 @@ impl<'a> BatchWriter<'a> {
             && series.kind != Kind::Gauge
             && started < now
             && !matches!(series.value, Value::Ended);
-        let number = |value, timestamp| Sample { value, timestamp, start_timestamp: started };
         let out = &mut self.series;
         match series.value {
             Value::Number(value) => {
                 if starts_at_zero {
-                    message::encode(field::SAMPLES, &number(0.0, started), out);
+                    self.samples_writer.write(0.0, started, started, out);
                 }
-                message::encode(field::SAMPLES, &number(value, now), out);
+                self.samples_writer.write(value, now, started, out);
             }
-            Value::Ended => {
-                message::encode(field::SAMPLES, &number(f64::from_bits(STALE), now), out)
-            }
+            Value::Ended => self.samples_writer.write(f64::from_bits(STALE), now, started, out),
             Value::Native(native) => {
                 if starts_at_zero {
                     let empty = Histogram {
@@ -148,23 +183,28 @@ impl<'a> BatchWriter<'a> {
         if !last.labels.is_some_and(|labels| std::ptr::eq(labels, series.labels)) {
             last.labels = Some(std::ptr::from_ref(series.labels));
             last.refs.clear();
+            last.name_at = 0;
+            last.le_at = 0;
             for (name, value) in series.labels {
-                last.refs.extend([name, value].map(|text| symbols.intern(text.as_bytes())));
+                write_refs(&mut last.refs, symbols, name, value);
+                if &**name <= "__name__" {
+                    last.name_at = last.refs.len();
+                }
+                if &**name <= "le" {
+                    last.le_at = last.refs.len();
+                }
             }
-            let place = |own: &str| 2 * series.labels.partition_point(|(name, _)| &**name <= own);
-            last.name_at = place("__name__");
-            last.le_at = place("le");
         }
         let refs = &mut self.labels_refs;
         refs.clear();
         refs.extend_from_slice(&last.refs[..last.name_at]);
-        refs.extend([symbols.intern(b"__name__"), symbols.intern(series.name.as_bytes())]);
+        write_refs(refs, symbols, "__name__", series.name);
         refs.extend_from_slice(&last.refs[last.name_at..last.le_at]);
         if let Some(le) = series.le {
-            refs.extend([symbols.intern(b"le"), symbols.intern(le.as_bytes())]);
+            write_refs(refs, symbols, "le", le);
         }
         refs.extend_from_slice(&last.refs[last.le_at..]);
-        uint32::encode_packed(field::LABELS_REFS, refs, &mut self.series);
+        write_bytes_field(&mut self.series, field::LABELS_REFS, refs);
     }
 
     fn finish_request(&mut self) {
@@ -215,7 +255,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
-    use prost::Message;
     use skein_proto::{remote_write_v1 as v1, remote_write_v2 as v2};
     use skein_spans::TraceId;
 
