@@ -105,12 +105,12 @@ impl Relabelling {
         (self.0.iter().all(|rule| rule.apply(&mut labels)) && !labels.is_empty()).then_some(labels)
     }
 
-    /// Applies the rules to an encoded request of 2.0. Errors: `Data`.
-    pub(super) fn apply_encoded(&self, request: Vec<u8>) -> Result<Vec<u8>> {
+    /// Applies the rules to an encoded request of 2.0. Returns None if there are no rules. Errors: `Data`.
+    pub(super) fn apply_encoded(&self, request: &[u8]) -> Result<Option<Vec<u8>>> {
         if self.0.is_empty() {
-            return Ok(request);
+            return Ok(None);
         }
-        Ok(self.apply(decoded(&request)?).encode_to_vec())
+        Ok(Some(self.apply(decoded(request)?).encode_to_vec()))
     }
 
     /// Applies the rules to each series. The result has no text of a dropped label or series.

@@ -78,8 +78,7 @@ impl TargetQueue {
         let mut backoff = settings.queue_config.min_backoff;
         let (mut failures, mut probes, mut is_logged) = (0u32, 0, false);
         while let Some(body) = self.queue.read(waiting).await? {
-            let request = self.target.relabelling.apply_encoded(decompressed(&body)?)?;
-            let Contents { samples, newest_unix_milli: unix_milli } = Contents::of(&request)?;
+            let (request, samples) = self.relabelled(decompressed(&body)?, waiting)?;
             if samples == 0 {
                 break;
             }
@@ -96,6 +95,7 @@ impl TargetQueue {
                 }
                 Outcome::Failed { reason, after } => {
                     failures = failures.saturating_add(1);
+                    let unix_milli = Contents::of(&request)?.newest_unix_milli;
                     if failures >= FAILURES_BEFORE_PROBES
                         && self.target.age_of(unix_milli) >= AGE_BEFORE_PROBES
                     {
@@ -128,6 +128,15 @@ impl TargetQueue {
             backoff = (backoff * 2).min(settings.queue_config.max_backoff);
         }
         Ok(())
+    }
+
+    /// Returns a request as the target gets it, and its number of samples. Errors: `Data`.
+    fn relabelled(&self, request: Vec<u8>, waiting: &Waiting) -> Result<(Vec<u8>, u64)> {
+        let Some(changed) = self.target.relabelling.apply_encoded(&request)? else {
+            return Ok((request, waiting.samples as u64));
+        };
+        let samples = Contents::of(&changed)?.samples;
+        Ok((changed, samples))
     }
 
     async fn done(&self, waiting: &Waiting) {
