@@ -10,7 +10,7 @@ use std::{
 };
 
 use arrow::{
-    array::{Array, ArrayRef, AsArray, BinaryArray},
+    array::{Array, ArrayRef, AsArray, BinaryArray, StringArray},
     buffer::BooleanBuffer,
     datatypes::Int32Type,
 };
@@ -23,7 +23,7 @@ use skein_source::SourceRef;
 use skein_spans::{
     columns::AttributeType,
     otlp::wire::{AnyValue, Fields, key_values},
-    read::Typed,
+    read::{Texts, Typed},
     schema::{AttributeField, Column, EventColumn},
     shared::SharedSnapshot,
     value::Value,
@@ -236,6 +236,29 @@ impl TextSearch {
         self.integer.is_some() || self.substring.is_in(bytes)
     }
 
+    /// Returns false if none of `texts` contains the text. Most columns do not, and one search through
+    /// their buffers is much faster than one per value. Buffers that mostly hold other rows are not searched.
+    fn may_be_among(&self, texts: &Texts) -> bool {
+        let is_in_plain = |values: &StringArray| {
+            let offsets = values.value_offsets();
+            let own = offsets[0] as usize..offsets[values.len()] as usize;
+            self.substring.is_in(&values.value_data()[own])
+        };
+        match texts {
+            Texts::Plain(values) => is_in_plain(values),
+            Texts::Dictionary(rows, values) => values.len() > rows.len() || is_in_plain(values),
+            Texts::View(values) => {
+                // A short value lies in its view.
+                let views = values.views().inner().as_slice();
+                let mut buffers = values.data_buffers().iter();
+                let held: usize = buffers.clone().map(|buffer| buffer.len()).sum();
+                held > 2 * (views.len() + values.total_buffer_bytes_used())
+                    || self.substring.is_in(views)
+                    || buffers.any(|buffer| self.substring.is_in(buffer.as_slice()))
+            }
+        }
+    }
+
     /// Returns false if it is known without reading `part` that it does not contain the text.
     pub(crate) fn may_be_in_part(&self, part: Part, source: &SourceRef) -> bool {
         let table = part.table(source);
@@ -271,6 +294,9 @@ impl TextSearch {
             return Ok(messages.iter().map(|message| message.is_some_and(passes)).collect());
         }
         Ok(match (Typed::of(values)?, self.integer) {
+            (Typed::Text(texts), _) if !self.may_be_among(&texts) => {
+                BooleanBuffer::new_unset(values.len())
+            }
             (texts @ Typed::Text(_), _) => Vector::Typed(texts).matches(&self.matcher, false),
             (integers @ Typed::Int(_), Some(integer)) => {
                 Vector::Typed(integers).compare(CompareOp::Eq, &Value::Int(integer))
@@ -394,4 +420,28 @@ fn messages_of(values: &ArrayRef) -> Result<&BinaryArray> {
 
 fn unexpected_type() -> Error {
     Error::data("a column of a text search has an unexpected type")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use arrow::array::{DictionaryArray, StringViewArray};
+
+    use super::*;
+
+    #[test]
+    fn a_column_is_skipped_only_if_no_value_has_the_text() {
+        let values = vec!["Short", "a value that is too long for a view"];
+        let columns: [ArrayRef; 3] = [
+            Arc::new(StringArray::from(values.clone())),
+            Arc::new(StringViewArray::from(values.clone())),
+            Arc::new(values.into_iter().collect::<DictionaryArray<Int32Type>>()),
+        ];
+        for column in columns {
+            let texts = Texts::of(&column).unwrap();
+            let found = ["sHORT", "a view", "absent"]
+                .map(|text| TextSearch::of(text).unwrap().may_be_among(&texts));
+            assert_eq!(found, [true, true, false], "{}", column.data_type());
+        }
+    }
 }
