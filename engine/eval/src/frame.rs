@@ -13,6 +13,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 mod text_search;
+mod turns;
 
 use std::{
     cell::RefCell,

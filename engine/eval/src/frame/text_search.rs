@@ -17,7 +17,7 @@ use skein_blocks::native::{decode::ValueTest, reader::BlockReader};
 use skein_source::stats::ScanMetrics;
 use skein_spans::{otlp::assemble::entries, rest_by_key::KeyEntry, schema::Column};
 
-use super::Frame;
+use super::{Frame, turns::turn_of};
 use crate::{
     ColumnNeeds,
     text::{Part, Place, RESULTS, ResultKey, Searched, TextSearch},
@@ -53,6 +53,10 @@ impl Frame {
         self.begin_reading()?;
         let source = self.source.clone();
         let key = ResultKey::of(&source, self.group, text).filter(|_| self.selection.is_none());
+        let _turn = match &key {
+            Some(key) => turn_of(key).await,
+            None => None,
+        };
         if let Some(known) = key.as_ref().and_then(|key| RESULTS.get(key))
             && &(&known.tested & rows) == rows
         {
