@@ -4,7 +4,7 @@
 //! batches. Arrow allows this, but some readers refuse it. For example, pandas turns dictionaries
 //! into categories, which must be distinct.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use arrow::{
     array::{
@@ -16,6 +16,7 @@ use arrow::{
     error::ArrowError,
     row::{RowConverter, SortField},
 };
+use hashbrown::HashMap;
 
 /// The dictionaries of a stream of batches, by column. Each dictionary is checked once, even if
 /// many batches share it. After that a batch costs one comparison per column. If values repeat, its
@@ -63,7 +64,9 @@ fn distinct_column(column: &ArrayRef, known: &mut Option<Known>) -> Result<Array
     let Some(values) = column.as_any_dictionary_opt().map(|dictionary| dictionary.values()) else {
         return Ok(column.clone());
     };
-    let same = |known: &&Known| known.values.to_data().ptr_eq(&values.to_data());
+    let same = |known: &&Known| {
+        Arc::ptr_eq(&known.values, values) || known.values.to_data().ptr_eq(&values.to_data())
+    };
     let distinct = match known.as_ref().filter(same) {
         Some(known) => known.distinct.clone(),
         None => {
