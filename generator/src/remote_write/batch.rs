@@ -63,7 +63,8 @@ impl SampleWriter {
     fn write(&mut self, value: f64, timestamp: i64, start_timestamp: i64, out: &mut Vec<u8>) {
         if self.times != (timestamp, start_timestamp) {
             self.times = (timestamp, start_timestamp);
-            self.encoded_times = Sample { value: 0.0, timestamp, start_timestamp }.encode_to_vec();
+            self.encoded_times.clear();
+            Sample { value: 0.0, timestamp, start_timestamp }.encode_raw(&mut self.encoded_times);
         }
         self.sample.clear();
         if value != 0.0 {
