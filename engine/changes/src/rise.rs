@@ -98,6 +98,7 @@ pub(crate) fn rises(
     };
     let mut found = Vec::new();
     let mut above_last = usize::MAX;
+    let mut cells: Vec<Cell> = Vec::new();
     for limit in (1..=DOUBLINGS_MAX).map(|doublings| 2_f64.powi(doublings)) {
         let above = sizes.iter().filter(|size| size.ratio >= limit).count();
         if (above as f64) < scan::HITS_MIN {
@@ -106,15 +107,17 @@ pub(crate) fn rises(
         if std::mem::replace(&mut above_last, above) == above {
             continue;
         }
-        let cells: Vec<_> = sizes
-            .iter()
-            .map(|it| Cell {
+        if cells.is_empty() {
+            cells.extend(sizes.iter().map(|it| Cell {
                 seconds: it.seconds,
                 waited: it.waited,
                 cause: it.cause,
-                ..Cell::one(it.time, it.ratio >= limit)
-            })
-            .collect();
+                ..Cell::one(it.time, false)
+            }));
+        }
+        for (cell, size) in cells.iter_mut().zip(sizes) {
+            cell.tally.hits = f64::from(u8::from(size.ratio >= limit));
+        }
         let episodes = scan::episodes(&cells, rule);
         for episode in &episodes {
             let hits: Vec<_> =

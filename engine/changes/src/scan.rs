@@ -7,7 +7,7 @@
 
 mod succession;
 
-use std::ops::Range;
+use std::{cell::LazyCell, ops::Range};
 
 use crate::statistics::{ln_beta, quantile, surprise};
 
@@ -112,6 +112,26 @@ impl Tally {
     /// The log-likelihood if the share is the observed one. No other share has a higher one.
     fn ln_own_share(self) -> f64 {
         surprise(self.hits, self.all) + surprise(self.all - self.hits, self.all)
+    }
+
+    /// Returns an upper bound of what the log-likelihood gains if these observations and `other` each
+    /// have their own share. Like Pearson's chi-square, it needs no logarithm.
+    fn gain_max(self, other: Self) -> f64 {
+        let share = self.plus(other).share();
+        let part = |count: f64, expected: f64| {
+            (count - expected) * (count - expected) / (expected + count.min(expected))
+        };
+        let of_side = |Self { hits, all }: Self| {
+            part(hits, all * share) + part(all - hits, all * (1.0 - share))
+        };
+        of_side(self) + of_side(other)
+    }
+
+    /// Returns an upper bound of how far [`ln_healthy`](Self::ln_healthy) is below
+    /// [`ln_own_share`](Self::ln_own_share). If any share is as likely as any other, which is so in a
+    /// tenth of the healthy series, so is any number of hits.
+    fn healthy_loss_max(self) -> f64 {
+        (10.0 * (self.all + 1.0)).ln()
     }
 
     /// The log-likelihood if any share is as likely as any other.
@@ -330,17 +350,31 @@ impl<'a> Scan<'a> {
         }
         let overall = self.rest.estimate();
         let least_score = score_min(self.rule.peers);
-        let ln_one_share = self.rest.ln_healthy();
+        let loss_max = self.rest.healthy_loss_max();
+        let ln_one_share = LazyCell::new(|| self.rest.ln_healthy());
         let mut best: Option<(f64, Range<usize>)> = None;
-        let mut pairs = vec![(overall / 8.0, overall), (overall / 2.0, (1.0 + overall) / 2.0)];
-        pairs.extend([2.0, 8.0, 32.0].map(|times| (overall / 2.0, overall * times)));
+        let mut pairs = vec![
+            (overall / 8.0, overall),
+            (overall / 2.0, (1.0 + overall) / 2.0),
+            (overall / 2.0, overall * 2.0),
+            (overall / 2.0, overall * 8.0),
+            (overall / 2.0, overall * 32.0),
+        ];
         for _ in 0..2 {
             for (low, high) in pairs.drain(..).filter(|&(low, high)| low < high && high < 1.0) {
                 for range in self.likeliest(low, high) {
                     let to_beat = best.as_ref().map_or(least_score, |best| best.0);
-                    // Nearly all series are healthy, and their scores need not be computed.
+                    // Nearly all series are healthy, and their scores need not be computed. The
+                    // cheapest test comes first. A score averages over all shares, so it is lower
+                    // than with the shares that fit best.
                     let may_win = |range: &Range<usize>| {
-                        self.ln_best_fit(range) - ln_one_share > to_beat - SCORE_ERROR_MAX
+                        let inside = self.tally(range);
+                        let outside = self.rest.minus(inside);
+                        let least = to_beat - SCORE_ERROR_MAX;
+                        self.stands_out(inside, outside)
+                            && inside.gain_max(outside) + loss_max > least
+                            && inside.ln_own_share() + outside.ln_own_share() - *ln_one_share
+                                > least
                     };
                     if !may_win(&range) && !may_win(&(range.start..self.cells.len())) {
                         continue;
@@ -356,13 +390,6 @@ impl<'a> Scan<'a> {
             pairs.push((self.rest.minus(inside).estimate(), inside.estimate()));
         }
         best.map(|(_, range)| range)
-    }
-
-    /// Returns the log-likelihood if a free period and the other free cells each have the share that
-    /// fits them best. [`score`](Self::score) averages over all shares, so its likelihood is lower.
-    fn ln_best_fit(&self, range: &Range<usize>) -> f64 {
-        let inside = self.tally(range);
-        inside.ln_own_share() + self.rest.minus(inside).ln_own_share()
     }
 
     /// Returns, for each free stretch, its likeliest period and its likeliest period that lasts to
@@ -489,10 +516,14 @@ impl<'a> Scan<'a> {
 
     fn is_large(&self, range: &Range<usize>, outside: Tally) -> bool {
         let (inside, has_ended) = (self.tally(range), range.end < self.cells.len());
+        self.stands_out(inside, outside)
+            && self.spread(range) >= self.rule.seconds_min * if has_ended { 2.0 } else { 1.0 }
+    }
+
+    fn stands_out(&self, inside: Tally, outside: Tally) -> bool {
         inside.hits >= HITS_MIN
             && outside.all >= OUTSIDE_MIN
             && inside.share() >= self.rule.factor * outside.share()
-            && self.spread(range) >= self.rule.seconds_min * if has_ended { 2.0 } else { 1.0 }
     }
 
     /// Returns the seconds over which the hits spread. The first and the last twentieth are left
@@ -566,5 +597,27 @@ impl<'a> Scan<'a> {
         let is_latest = self.taken.iter().all(|it| it.start < range.end);
         let end = (range.end < self.cells.len() && (is_quiet || !is_latest)).then_some(last);
         Period { earliest, start, last, end }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_score_exceeds_the_bound_that_rules_out_periods() {
+        let tallies = [1.0, 5.0, 12.0, 300.0, 1e6].into_iter().flat_map(|all: f64| {
+            [0.0, 0.001, 0.02, 0.3, 0.5, 0.9, 1.0]
+                .map(|share: f64| Tally { hits: (all * share).round(), all })
+        });
+        let tallies: Vec<Tally> = tallies.collect();
+        for &inside in &tallies {
+            for &outside in tallies.iter().filter(|it| it.share() < inside.share()) {
+                let both = inside.plus(outside);
+                let score = inside.ln_any() + outside.ln_healthy() - both.ln_healthy();
+                let bound = inside.gain_max(outside) + both.healthy_loss_max();
+                assert!(score < bound + SCORE_ERROR_MAX, "{inside:?} {outside:?}");
+            }
+        }
     }
 }
