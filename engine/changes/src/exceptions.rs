@@ -20,10 +20,11 @@ use crate::{
     merge::Fault,
     report,
     scan::{self, Cell, Episode, HITS_MIN, Rule},
+    series::{self, Series},
     spans::{AttributeId, Key, Spans, TEXT_BYTES_MAX, Value},
     statistics::{earliest, heaviest},
     text::{escaped, operation_condition, quoted},
-    visits::{Role, Series, Visit, Visits},
+    visits::{Role, Visit, Visits},
     wording,
 };
 
@@ -234,10 +235,7 @@ impl<'a> Exceptions<'a> {
         }
         let visits = self.visits;
         let mut surges: Vec<Surge> = Vec::new();
-        for series in visits.series() {
-            stop::check()?;
-            surges.extend(self.surges(&series));
-        }
+        series::for_each(visits, |series| surges.extend(self.surges(series)))?;
         // One exception may be found by its type and its message, in its operation and its service.
         surges.sort_by(|a, b| b.finding.score.total_cmp(&a.finding.score));
         surges.sort_by_key(|it| (it.finding.period.end.is_some(), it.sign.is_message()));
@@ -320,7 +318,7 @@ impl<'a> Exceptions<'a> {
         let hits: Vec<usize> = spans.range(episode.cells.clone()).map(|it| *it.1).collect();
         let spared = series.traces.iter().enumerate().filter(|it| !spans.contains_key(&it.0));
         let others: Vec<usize> = spared.map(|it| it.1[0].node).collect();
-        let (main, part) = heaviest(series.traces.iter().flatten().map(|it| (it.operation, 1.0)))?;
+        let (main, part) = heaviest(series.visits.iter().map(|it| (it.operation, 1.0)))?;
         let mut origin = forest.operation(main);
         if part < 1.0 {
             origin.operation.clear();

@@ -21,6 +21,10 @@ pub(crate) struct Forest<'a> {
     pub(crate) traces: Vec<Trace>,
     /// Service and name, in the order of the alphabet.
     pub(crate) operations: Vec<(&'a str, &'a str)>,
+    /// In the order of the alphabet.
+    pub(crate) services: Vec<&'a str>,
+    /// Per operation: the place of its service in `services`.
+    pub(crate) service_numbers: Vec<usize>,
     /// Per operation: the number of its spans within a visit, and of those that are entries.
     places: Vec<[usize; 2]>,
     /// Per operation: whether its name is that of a DNS lookup or of the setup of a socket.
@@ -80,11 +84,20 @@ impl<'a> Forest<'a> {
         });
         rows.dedup_by_key(|(_, row, _)| (row.trace_id, row.span_id));
 
+        let mut services = Vec::new();
+        let mut service_numbers = Vec::with_capacity(pairs.len());
+        for own in pairs.chunk_by(|a, b| a.0 == b.0) {
+            service_numbers.extend(std::iter::repeat_n(services.len(), own.len()));
+            services.push(spans.text(own[0].0));
+        }
+
         let mut forest = Self {
             spans,
             nodes: Vec::with_capacity(rows.len()),
             traces: Vec::new(),
             operations: pairs.iter().map(texts).collect(),
+            services,
+            service_numbers,
             places: vec![[0; 2]; pairs.len()],
             transports: pairs.iter().map(|it| wording::is_transport(spans.text(it.1))).collect(),
         };
@@ -194,6 +207,20 @@ impl<'a> Forest<'a> {
 
     pub(crate) fn service(&self, node: usize) -> &'a str {
         self.operations[self.nodes[node].operation].0
+    }
+
+    /// Groups items by the service of their operation, in the order of the alphabet. No group is empty.
+    pub(crate) fn by_service<T>(
+        &self,
+        items: impl IntoIterator<Item = (usize, T)>,
+    ) -> Vec<(&'a str, Vec<T>)> {
+        let mut groups: Vec<(&'a str, Vec<T>)> =
+            self.services.iter().map(|&service| (service, Vec::new())).collect();
+        for (operation, item) in items {
+            groups[self.service_numbers[operation]].1.push(item);
+        }
+        groups.retain(|group| !group.1.is_empty());
+        groups
     }
 
     pub(crate) fn operation(&self, operation: usize) -> Operation {

@@ -18,6 +18,7 @@
 //! | `sample` | decides which traces are read |
 //! | `forest` | spans as trees, in one fixed order |
 //! | `visits`, `nesting` | charge time and errors to services, also if spans are not nested as their work is |
+//! | `series` | the visits of each operation and service, by trace |
 //! | `scan`, `rise` | find the period in which a share, or a size, is higher |
 //! | `find` | one search per kind of incident |
 //! | `merge`, `fallback`, `same_cause` | join the findings of one fault, the faults of a cascade, and errors with one message |
@@ -73,6 +74,7 @@ mod same_cause;
 mod sample;
 mod scan;
 mod selection;
+mod series;
 mod skew;
 mod source;
 mod spans;

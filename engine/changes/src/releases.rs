@@ -18,12 +18,11 @@ const RECENT_SECONDS: f64 = 900.0;
 /// Returns the releases, the latest first.
 pub(crate) fn find(visits: &Visits<'_>) -> Vec<Release> {
     let forest = visits.forest;
-    let mut services: BTreeMap<&str, Vec<(&str, usize)>> = BTreeMap::new();
-    for node in visits.all.iter().map(|visit| visit.node).filter(|&it| forest.is_entry(it)) {
-        if let Some(version) = visits.label(node, Label::Version) {
-            services.entry(forest.service(node)).or_default().push((version, node));
-        }
-    }
+    let entries = visits.all.iter().filter(|visit| forest.is_entry(visit.node));
+    let services = forest.by_service(entries.filter_map(|visit| {
+        let version = visits.label(visit.node, Label::Version)?;
+        Some((visit.operation, (version, visit.node)))
+    }));
     let mut releases = Vec::new();
     for (service, requests) in &services {
         let mut versions: BTreeMap<&str, (usize, f64)> = BTreeMap::new();

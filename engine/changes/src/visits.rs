@@ -154,6 +154,7 @@ impl<'a> Visits<'a> {
         visits.waits_for_connection = visits.find_connection_waits();
 
         let (ends, clocks) = (LinkEnds::new(forest), Clocks::new(&visits));
+        let mut edges: HashSet<[usize; 2]> = HashSet::new();
         for node in by_time {
             let Some(mut visit) = visits.visit(node) else { continue };
             visit.message = ends.message(node).map(|(producer, wait)| {
@@ -161,12 +162,16 @@ impl<'a> Visits<'a> {
             });
             let caller = visit.message.map(|(producer, _)| producer);
             if let Some(caller) = caller.or(visit.client).or(nodes[node].parent) {
-                let callee = forest.operations[visit.operation].0;
-                visits.callees.entry(forest.service(caller)).or_default().insert(callee);
+                let operations = [nodes[caller].operation, visit.operation];
+                edges.insert(operations.map(|operation| forest.service_numbers[operation]));
             }
             if visits.uses[node] > Use::Example {
                 visits.all.push(visit);
             }
+        }
+        for edge in edges {
+            let [caller, callee] = edge.map(|service| forest.services[service]);
+            visits.callees.entry(caller).or_default().insert(callee);
         }
         visits
     }
@@ -472,49 +477,6 @@ impl<'a> Visits<'a> {
     pub(crate) fn service(&self, visit: &Visit) -> &'a str {
         self.forest.operations[visit.operation].0
     }
-
-    /// Returns the series in which changes are looked for: the visits of each operation, and those
-    /// of each service with several operations. Rare operations show a change only together.
-    pub(crate) fn series(&self) -> Vec<Series<'_>> {
-        let mut operations: BTreeMap<usize, Vec<&Visit>> = BTreeMap::new();
-        let mut services: BTreeMap<&str, Vec<&Visit>> = BTreeMap::new();
-        // Health checks and polls keep succeeding while requests hang, which would look like a recovery.
-        for visit in self.all.iter().filter(|it| self.trace_kind(it.node) != TraceKind::Probe) {
-            operations.entry(visit.operation).or_default().push(visit);
-            if self.uses[visit.node] == Use::All && self.trace_kind(visit.node) != TraceKind::Poll {
-                services.entry(self.service(visit)).or_default().push(visit);
-            }
-        }
-        let mut series = Vec::new();
-        let (service_count, operation_count) = (services.len(), operations.len());
-        for visits in services.into_values() {
-            let operation = visits[0].operation;
-            if operations.get(&operation).is_some_and(|own| own.len() == visits.len()) {
-                operations.remove(&operation);
-            }
-            series.push(self.by_trace(visits, service_count));
-        }
-        series.extend(operations.into_values().map(|it| self.by_trace(it, operation_count)));
-        series
-    }
-
-    fn by_trace<'v>(&self, visits: Vec<&'v Visit>, peers: usize) -> Series<'v> {
-        let mut places = HashMap::new();
-        let mut traces: Vec<Vec<&Visit>> = Vec::new();
-        for visit in visits {
-            let place = *places.entry(self.forest.nodes[visit.node].trace).or_insert(traces.len());
-            traces.resize_with(traces.len().max(place + 1), Vec::new);
-            traces[place].push(visit);
-        }
-        Series { traces, peers }
-    }
-}
-
-/// Visits in the order of time. Those of one trace share their fate, so they are one observation.
-pub(crate) struct Series<'v> {
-    pub(crate) traces: Vec<Vec<&'v Visit>>,
-    /// The number of series of this sort. Each is one more chance of a false alarm.
-    pub(crate) peers: usize,
 }
 
 /// Spans without a kind count too, unless a request enters the service with them.

@@ -13,10 +13,11 @@ use crate::{
     rise,
     sample::Sample,
     scan::{self, Cell, Episode, Rule, Tally},
+    series::Series,
     spans::{AttributeId, Key, TEXT_BYTES_MAX, Value},
     statistics::{frequent, heaviest},
     text::{operation_condition, percent},
-    visits::{AS_A_RULE, Series, Visit, Visits},
+    visits::{AS_A_RULE, Visit, Visits},
     wording,
 };
 
@@ -35,7 +36,7 @@ struct Errors {
 
 impl Errors {
     fn new(visits: &Visits<'_>, series: &Series<'_>, spans: HashSet<usize>) -> Self {
-        let cell = |trace: &Vec<&Visit>| {
+        let cell = |trace: &[&Visit]| {
             let cause =
                 trace.iter().find_map(|visit| failure(visit, &spans)).map(|it| visits.cause(it));
             let time = visits.forest.nodes[trace[0].node].start();
@@ -45,7 +46,7 @@ impl Errors {
                 ..Cell::one(time, cause.is_some())
             }
         };
-        let cells: Vec<Cell> = series.traces.iter().map(cell).collect();
+        let cells: Vec<Cell> = series.traces.iter().copied().map(cell).collect();
         let rule = Rule {
             peers: series.peers,
             factor: ERRORS_FACTOR,
@@ -127,8 +128,7 @@ impl Errors {
 }
 
 pub(super) fn in_series(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) -> Vec<Finding> {
-    let failures: HashSet<usize> =
-        series.traces.iter().flatten().filter_map(|it| it.failure).collect();
+    let failures: HashSet<usize> = series.visits.iter().filter_map(|it| it.failure).collect();
     if (failures.len() as f64) < scan::HITS_MIN {
         return Vec::new();
     }

@@ -13,9 +13,10 @@ use crate::{
     rise::{self, LARGE_FACTOR, Rise, Size},
     sample::Sample,
     scan::{Cause, HITS_MIN, OBSERVATIONS_MIN},
+    series::{Observation, Series},
     statistics::{difference_at_least, frequent, heaviest, median, quantile},
     text::{duration, duration_condition, operation_condition, percent},
-    visits::{NOISE_SECONDS, Role, Series, Time, Visit, Visits},
+    visits::{NOISE_SECONDS, Role, Time, Visit, Visits},
 };
 
 /// A slowdown matters if it reaches one of these pairs: a factor, and a part of the usual duration
@@ -52,30 +53,27 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
     if (series.traces.len() as f64) < OBSERVATIONS_MIN {
         return Vec::new();
     }
-    let mut traces = series.traces.clone();
-    for trace in &mut traces {
-        trace.retain(|visit| {
-            visits.forest.is_entry(visit.node) && visits.trace_kind(visit.node) != TraceKind::Poll
-        });
-    }
-    traces.retain(|trace| !trace.is_empty());
-    let mut findings =
-        Search::new(visits, &traces, Place::Within, None).findings(sample, series.peers);
+    let mut served = series.visits.to_vec();
+    served.retain(|visit| {
+        visits.forest.is_entry(visit.node) && visits.trace_kind(visit.node) != TraceKind::Poll
+    });
+    let traces = Series::new(visits.forest, &served, series.peers).traces;
+    let [external, within, outbound] =
+        Search::each(visits, &traces, [Place::External, Place::Within, Place::Outbound], None);
+    let mut findings = within.findings(sample, series.peers);
     // A service that is short of CPU is also late to send its calls and to read their answers.
     let service = visits.service(series.traces[0][0]);
-    let calls = own_spans(visits, &traces).filter(|&it| visits.roles[it] == Role::Client);
+    let calls = own_spans(visits, &served).filter(|&it| visits.roles[it] == Role::Client);
     let callees = calls.map(|call| visits.forest.nodes[call + 1].row.service);
     if visits.callees.contains_key(service) && has_several(callees) {
-        let search = Search::new(visits, &traces, Place::Outbound, None);
-        findings.extend(search.findings(sample, series.peers));
+        findings.extend(outbound.findings(sample, series.peers));
     }
     // The service's own work may hide that its fast dependencies take many times as long.
     if findings.is_empty() {
-        findings =
-            Search::new(visits, &traces, Place::External, None).findings(sample, series.peers);
+        findings = external.findings(sample, series.peers);
     }
     // The search of a sole dependency would repeat the last one.
-    let dependencies = own_spans(visits, &traces).filter_map(|it| visits.dependency(it));
+    let dependencies = own_spans(visits, &served).filter_map(|it| visits.dependency(it));
     if findings.is_empty() && !has_several(dependencies) {
         return findings;
     }
@@ -84,8 +82,8 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
         3 * calls.count() >= 2 * finding.culprits().len()
     };
     // A slow dependency may also be hidden by another one, or by the wait for a free thread.
-    for name in slowest_dependencies(visits, &traces) {
-        let search = Search::new(visits, &traces, Place::External, Some(name));
+    for name in slowest_dependencies(visits, &served) {
+        let [search] = Search::each(visits, &traces, [Place::External], Some(name));
         for found in search.findings(sample, series.peers) {
             let mut concurrent = findings.iter().filter(|it| it.period.overlaps(&found.period));
             if concurrent.all(|it| !is_in_calls(it) && found.holds_up(it, visits)) {
@@ -97,8 +95,8 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
 }
 
 /// Returns the spans that the service has made for these visits.
-fn own_spans(visits: &Visits<'_>, traces: &[Vec<&Visit>]) -> impl Iterator<Item = usize> {
-    traces.iter().flatten().flat_map(move |visit| visits.forest.local(visit.node))
+fn own_spans(visits: &Visits<'_>, served: &[&Visit]) -> impl Iterator<Item = usize> {
+    served.iter().flat_map(move |visit| visits.forest.local(visit.node))
 }
 
 /// Returns whether two of the items differ.
@@ -107,9 +105,9 @@ fn has_several<T: PartialEq>(mut items: impl Iterator<Item = T>) -> bool {
 }
 
 /// Returns the dependencies with the most calls that take several times as long as usual.
-fn slowest_dependencies<'a>(visits: &Visits<'a>, traces: &[Vec<&Visit>]) -> Vec<&'a str> {
+fn slowest_dependencies<'a>(visits: &Visits<'a>, served: &[&Visit]) -> Vec<&'a str> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in own_spans(visits, traces) {
+    for node in own_spans(visits, served) {
         if visits.times[node].ratio() >= LARGE_FACTOR
             && let Some(name) = visits.dependency(node)
         {
@@ -123,7 +121,7 @@ fn slowest_dependencies<'a>(visits: &Visits<'a>, traces: &[Vec<&Visit>]) -> Vec<
 
 struct Search<'a> {
     visits: &'a Visits<'a>,
-    traces: &'a [Vec<&'a Visit>],
+    traces: &'a [Observation<'a>],
     /// The last place whose time is charged to the service.
     reach: Place,
     /// If set, only calls to this dependency count as external.
@@ -133,15 +131,24 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn new(
+    /// Returns one search for each of `reaches`. They share one pass over the spans.
+    fn each<const N: usize>(
         visits: &'a Visits<'a>,
-        traces: &'a [Vec<&'a Visit>],
-        reach: Place,
+        traces: &'a [Observation<'a>],
+        reaches: [Place; N],
         dependency: Option<&'a str>,
-    ) -> Self {
-        let mut search = Self { visits, traces, reach, dependency, times: Vec::new() };
-        search.times = traces.iter().map(|trace| search.time(trace)).collect();
-        search
+    ) -> [Self; N] {
+        let mut searches = reaches.map(|reach| {
+            let times = Vec::with_capacity(traces.len());
+            Self { visits, traces, reach, dependency, times }
+        });
+        for trace in traces {
+            let times = searches[0].times_up_to(reaches, trace);
+            for (search, time) in searches.iter_mut().zip(times) {
+                search.times.push(time);
+            }
+        }
+        searches
     }
 
     fn is_external(&self, node: usize) -> bool {
@@ -160,13 +167,19 @@ impl<'a> Search<'a> {
     }
 
     fn time(&self, visits: &[&Visit]) -> Time {
-        let mut sum = Time::default();
+        self.times_up_to([self.reach], visits)[0]
+    }
+
+    fn times_up_to<const N: usize>(&self, reaches: [Place; N], visits: &[&Visit]) -> [Time; N] {
+        let mut sums = [Time::default(); N];
         for (place, node) in visits.iter().flat_map(|visit| self.pieces(visit)) {
-            if place <= self.reach {
-                sum += self.visits.times[node];
+            for (sum, reach) in sums.iter_mut().zip(reaches) {
+                if place <= reach {
+                    *sum += self.visits.times[node];
+                }
             }
         }
-        sum
+        sums
     }
 
     fn cause(&self, visits: &[&Visit]) -> Option<Cause> {
@@ -218,7 +231,7 @@ impl<'a> Search<'a> {
     /// Returns the mean gap to each callee.
     fn gaps(&self, traces: &[usize]) -> BTreeMap<&'a str, f64> {
         let mut sums: BTreeMap<&str, (f64, f64)> = BTreeMap::new();
-        let visits = traces.iter().flat_map(|&at| &self.traces[at]);
+        let visits = traces.iter().flat_map(|&at| self.traces[at]);
         for (place, node) in visits.flat_map(|visit| self.pieces(visit)) {
             if place == Place::Outbound && self.visits.roles[node] == Role::Client {
                 let (sum, count) = sums.entry(self.visits.forest.service(node + 1)).or_default();
@@ -262,7 +275,7 @@ impl<'a> Search<'a> {
     /// not of the user requests that the impact counts.
     fn requests_text(&self, origin: &Operation) -> String {
         let mut served = self.visits.forest.operation(self.traces[0][0].operation);
-        if has_several(self.traces.iter().flatten().map(|visit| visit.operation)) {
+        if has_several(self.traces.iter().copied().flatten().map(|visit| visit.operation)) {
             served.operation.clear();
         }
         if served == *origin {
@@ -338,12 +351,12 @@ impl<'a> Search<'a> {
         let load = frequency.map_or_else(String::new, |(usual, now)| {
             format!("; {} of {requests} make this call (was {})", percent(now), percent(usual))
         });
-        let causes = frequent(rise.hits.iter().map(|&at| self.cause(&self.traces[at])));
+        let causes = frequent(rise.hits.iter().map(|&at| self.cause(self.traces[at])));
         let is_of_other_fault = |at: usize| {
             !rise.episode.cells.contains(&at)
                 && rise.outside.binary_search(&at).is_err()
                 && self.times[at].ratio() >= SIZES_MIN[0].0
-                && !causes.contains(&self.cause(&self.traces[at]))
+                && !causes.contains(&self.cause(self.traces[at]))
         };
         let charted: Vec<(usize, f64)> = (0..self.traces.len())
             .filter(|&at| !is_of_other_fault(at))

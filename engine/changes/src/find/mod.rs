@@ -9,7 +9,7 @@ mod traffic;
 mod unconsumed;
 mod waiting;
 
-use skein_base::{error::Result, stop};
+use skein_base::error::Result;
 
 pub(crate) use self::{errors::error_rates, unconsumed::backlog, waiting::WAIT_NOISE_SECONDS};
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     rise::LARGE_FACTOR,
     sample::Sample,
     scan::Period,
+    series,
     statistics::{heaviest, median},
     visits::{Role, Use, Visits},
 };
@@ -198,12 +199,11 @@ impl Detail {
 /// Errors: `Cancelled`.
 pub(crate) fn all(visits: &Visits<'_>, sample: &Sample) -> Result<Vec<Finding>> {
     let mut findings = errors::in_counts(visits, sample);
-    for series in visits.series() {
-        stop::check()?;
-        findings.extend(errors::in_series(visits, sample, &series));
-        findings.extend(latency::find(visits, sample, &series));
-        findings.extend(waiting::find(visits, sample, &series));
-    }
+    series::for_each(visits, |series| {
+        findings.extend(errors::in_series(visits, sample, series));
+        findings.extend(latency::find(visits, sample, series));
+        findings.extend(waiting::find(visits, sample, series));
+    })?;
     findings.extend(unconsumed::find(visits, sample, &findings));
     findings.extend(calls::find(visits, sample));
     findings.extend(traffic::find(visits, sample));

@@ -68,14 +68,13 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
 fn of_overview<'a>(visits: &Visits<'a>, sample: &Sample) -> Vec<Rates<'a>> {
     let forest = visits.forest;
     let is_whole = sample.share >= 1.0;
-    let mut requests: Vec<(&str, f64)> = Vec::new();
+    let mut requests: Vec<(usize, f64)> = Vec::new();
     for visit in &visits.all {
         let node = &forest.nodes[visit.node];
         if forest.is_entry(visit.node) && visits.uses[visit.node] == Use::All {
             // Slices select traces by their start.
             let sampled_at = forest.traces[node.trace].start_unix_nano as f64 / 1e9;
-            requests
-                .push((visits.service(visit), if is_whole { node.start() } else { sampled_at }));
+            requests.push((visit.operation, if is_whole { node.start() } else { sampled_at }));
         }
     }
     requests.retain(|(_, time)| *time <= sample.times.end);
@@ -85,8 +84,10 @@ fn of_overview<'a>(visits: &Visits<'a>, sample: &Sample) -> Vec<Rates<'a>> {
     let step_seconds = ((times.end - times.start) / len as f64).max(1e-3);
     let step = |time: f64| (((time - times.start) / step_seconds) as usize).min(len - 1);
     let mut services: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
-    for &(service, time) in &requests {
-        services.entry(service).or_insert_with(|| vec![0.0; len])[step(time)] += 1.0;
+    for (service, own) in forest.by_service(requests.iter().copied()) {
+        let mut counts = vec![0.0; len];
+        own.into_iter().for_each(|time| counts[step(time)] += 1.0);
+        services.insert(service, counts);
     }
     let steps = requests.iter().map(|&(_, time)| step(time));
     let filled = steps.clone().min().unwrap_or(0)..steps.max().map_or(0, |last| last + 1);
@@ -101,7 +102,8 @@ fn of_counts<'a>(visits: &Visits<'_>, sample: &'a Sample) -> Vec<Rates<'a>> {
     let mut services: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for (operation, spans) in &counts.operations {
         if forest.find_operation(operation).is_none_or(|known| entries.contains(&known)) {
-            let sums = services.entry(&operation.service).or_insert(vec![0.0; counts.steps.len]);
+            let sums =
+                services.entry(&operation.service).or_insert_with(|| vec![0.0; counts.steps.len]);
             sums.iter_mut().zip(&spans.all).for_each(|(sum, count)| *sum += count);
         }
     }

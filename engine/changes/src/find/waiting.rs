@@ -8,9 +8,10 @@ use crate::{
     labels::Label,
     rise::{self, LARGE_FACTOR, Rise, Size},
     sample::Sample,
+    series::Series,
     statistics::{heaviest, median, quantile, usual},
     text::{duration, operation_condition, percent},
-    visits::{Series, Visits},
+    visits::Visits,
 };
 
 /// Added to both sides of a ratio of waits. Queues exist to absorb short waits.
