@@ -260,7 +260,7 @@ impl Rates<'_> {
     /// Traffic also rises and falls with the time of day, but slowly.
     fn shift(&self, first: usize, factor: f64) -> Option<Range<usize>> {
         let len = self.counts.len();
-        let mut sums = vec![0.0];
+        let mut sums = vec![0.0_f64];
         self.counts.iter().for_each(|count| sums.push(sums[sums.len() - 1] + count));
         let mean = sums[len] / (len - first) as f64;
         let fit = |steps: &Range<usize>| {
@@ -279,19 +279,27 @@ impl Rates<'_> {
             let least = if steps.end < len { least_ended } else { least_ongoing };
             excess * excess * sums[len] >= least * expected * (sums[len] - expected)
         };
+        let differ = |a: f64, b: f64, factor: f64| a.max(b) >= factor * a.min(b);
+        let is_large = |steps: &Range<usize>| {
+            let inside = sums[steps.end] - sums[steps.start];
+            let (outside, inside) = self.means_of(first, steps, inside, sums[len]);
+            inside > 0.0 && differ(outside, inside, factor)
+        };
         let periods = (first..len).flat_map(|start| (start + 1..=len).map(move |end| start..end));
-        let (_, steps) = periods
+        let periods: Vec<Range<usize>> = periods
             .filter(|steps| may_count(steps) && self.counts_as_change(first, steps))
-            .map(|steps| (fit(&steps), steps))
+            .collect();
+        // A busy service has many periods that differ a little, and their fits need not be computed.
+        if !periods.iter().any(is_large) {
+            return None;
+        }
+        let (_, steps) = (periods.into_iter().map(|steps| (fit(&steps), steps)))
             .max_by(|a, b| a.0.total_cmp(&b.0))?;
 
-        let differ = |a: f64, b: f64, factor: f64| a.max(b) >= factor * a.min(b);
-        let (outside, inside) = self.means(first, &steps);
         let near = STEPS_BEFORE_MIN.min(steps.len());
         let (from, at, to) =
             (sums[steps.start - near], sums[steps.start], sums[steps.start + near]);
-        (inside > 0.0 && differ(outside, inside, factor) && differ(at - from, to - at, 2.0))
-            .then_some(steps)
+        (is_large(&steps) && differ(at - from, to - at, 2.0)).then_some(steps)
     }
 
     fn counts_as_change(&self, first: usize, steps: &Range<usize>) -> bool {
@@ -307,9 +315,14 @@ impl Rates<'_> {
 
     /// Returns the requests per step outside and inside of a period.
     fn means(&self, first: usize, steps: &Range<usize>) -> (f64, f64) {
-        let inside: f64 = self.counts[steps.clone()].iter().sum();
-        let outside = self.counts.iter().sum::<f64>() - inside;
-        (outside / (self.counts.len() - first - steps.len()) as f64, inside / steps.len() as f64)
+        let inside = self.counts[steps.clone()].iter().sum();
+        self.means_of(first, steps, inside, self.counts.iter().sum())
+    }
+
+    /// Works like [`means`](Self::means) if the period has `inside` of `all` requests.
+    fn means_of(&self, first: usize, steps: &Range<usize>, inside: f64, all: f64) -> (f64, f64) {
+        let steps_outside = self.counts.len() - first - steps.len();
+        ((all - inside) / steps_outside as f64, inside / steps.len() as f64)
     }
 
     /// Returns the log-likelihood ratio of Poisson's distribution, divided by the dispersion.
