@@ -8,6 +8,11 @@ const Z: f64 = 3.29;
 /// Returns the value below which the part `share` of the values lie, or 0 if there are none.
 pub(crate) fn quantile(values: impl IntoIterator<Item = f64>, share: f64) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
+    select(&mut values, share)
+}
+
+/// Works like [`quantile`], but reorders the values instead of copying them.
+fn select(values: &mut [f64], share: f64) -> f64 {
     let Some(last) = values.len().checked_sub(1) else { return 0.0 };
     let place = ((values.len() as f64 * share) as usize).min(last);
     *values.select_nth_unstable_by(place, f64::total_cmp).1
@@ -25,8 +30,11 @@ pub(crate) fn mean(values: impl Iterator<Item = f64>) -> f64 {
 
 /// Returns the usual one of values that are in the order of time: their median, or that of the
 /// earliest tenth if it is lower. The median alone would be that of a fault which fills the window.
-pub(crate) fn usual(values: &[f64]) -> f64 {
-    median(values.iter().copied()).min(median(earliest(values).iter().copied()))
+pub(crate) fn usual(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    let early = earliest(&values).len();
+    let of_earliest = select(&mut values[..early], 0.5);
+    select(&mut values, 0.5).min(of_earliest)
 }
 
 /// Returns the first tenth of the items, but at least five.
@@ -104,6 +112,14 @@ mod tests {
     fn the_beta_function_has_its_known_values() {
         assert!((ln_beta(0.5, 0.5) - std::f64::consts::PI.ln()).abs() < 1e-6);
         assert!((ln_beta(5.0, 9.0) + 6435_f64.ln()).abs() < 1e-6);
+    }
+
+    #[test]
+    fn the_usual_value_is_the_lower_of_both_medians() {
+        let rising = (1..=20_u8).map(f64::from);
+        assert_eq!(usual(rising.clone()), 3.0);
+        assert_eq!(usual(rising.rev()), 11.0);
+        assert_eq!(usual(std::iter::empty()), 0.0);
     }
 
     #[test]

@@ -179,7 +179,9 @@ impl<'a> Visits<'a> {
     /// Returns the visit that begins with a span, if one does. Its message is not looked up.
     fn visit(&self, node: usize) -> Option<Visit> {
         let forest = self.forest;
-        if let Some(&operation) = self.usual_callees.get(&node).filter(|_| self.origins[node]) {
+        if self.origins[node]
+            && let Some(&operation) = self.usual_callees.get(&node)
+        {
             let (client, failure) = (Some(node), Some(node));
             return Some(Visit { node, operation, client, failure, message: None });
         }
@@ -211,8 +213,14 @@ impl<'a> Visits<'a> {
 
     fn find_unanswered(&mut self, by_time: &[usize]) {
         let forest = self.forest;
+        // Per operation: whether it has calls without a server span, and calls with one. Few have both.
+        let mut sorts = vec![[false; 2]; forest.operations.len()];
+        for (node, &role) in forest.nodes.iter().zip(&self.roles) {
+            sorts[node.operation][usize::from(role == Role::Client)] = true;
+        }
+        let is_mixed = |node: usize| sorts[forest.nodes[node].operation] == [true; 2];
         let mut places: HashMap<_, Vec<usize>> = HashMap::new();
-        for &node in by_time.iter().filter(|&&node| may_be_client(forest, node)) {
+        for &node in by_time.iter().filter(|&&node| is_mixed(node) && may_be_client(forest, node)) {
             // One operation may send `GET` to several hosts. An IP address names only a replica.
             let host = self
                 .address(node)
@@ -221,6 +229,9 @@ impl<'a> Visits<'a> {
             places.entry((self.place(node), host)).or_default().push(node);
         }
         for spans in places.values() {
+            if spans.iter().all(|&node| self.roles[node] == Role::Client) {
+                continue;
+            }
             let mut succeeded = spans.clone();
             succeeded.retain(|&node| !forest.nodes[node].row.failed);
             succeeded.retain(|&node| self.roles[node] == Role::Client || !self.is_recent(node));
@@ -288,8 +299,7 @@ impl<'a> Visits<'a> {
 
     fn measure(&mut self, by_time: &[usize]) {
         let forest = self.forest;
-        let step = |node: usize| (self.place(node), self.callee(node));
-        // Calls named `POST` have a usual time per address. A new address is compared with the old ones.
+        let awaited = nesting::awaited(forest);
         let mut places: HashMap<_, Vec<usize>> = HashMap::new();
         for &node in by_time {
             // The time of an unanswered call includes the callee's work, so it fits no usual time.
@@ -297,22 +307,26 @@ impl<'a> Visits<'a> {
                 && self.uses[node] != Use::Example
                 && !is_step_of_call(forest, node)
             {
-                places.entry(step(node)).or_default().push(node);
-            }
-        }
-        let awaited = nesting::awaited(forest);
-        for nodes in places.values() {
-            let mut addresses: HashMap<u32, Vec<usize>> = HashMap::new();
-            for &node in nodes {
                 let others = awaited.get(&node).map_or(&[][..], Vec::as_slice);
                 self.times[node].actual = self.own_seconds(node, others);
-                if let Some(address) = forest.nodes[node].row.address {
+                places.entry((self.place(node), self.callee(node))).or_default().push(node);
+            }
+        }
+        let address = |node: usize| forest.nodes[node].row.address;
+        for nodes in places.values() {
+            self.set_usual(nodes);
+            if nodes.iter().all(|&node| address(node) == address(nodes[0])) {
+                continue;
+            }
+            // Calls named `POST` have a usual time per address. A new address is compared with the old ones.
+            let mut addresses: HashMap<u32, Vec<usize>> = HashMap::new();
+            for &node in nodes {
+                if let Some(address) = address(node) {
                     addresses.entry(address).or_default().push(node);
                 }
             }
-            self.set_usual(nodes);
             let early = forest.nodes[nodes[earliest(nodes).len() - 1]].start();
-            for calls in addresses.values().filter(|it| it.len() < nodes.len()) {
+            for calls in addresses.values() {
                 if forest.nodes[calls[0]].start() <= early {
                     self.set_usual(calls);
                 }
@@ -325,7 +339,7 @@ impl<'a> Visits<'a> {
         let is_sound = |node: &usize| !self.forest.nodes[*node].row.failed;
         let has_sound = nodes.iter().any(is_sound);
         let sound = nodes.iter().filter(|&it| !has_sound || is_sound(it));
-        let usual = usual(&sound.map(|&it| self.times[it].actual).collect::<Vec<_>>());
+        let usual = usual(sound.map(|&it| self.times[it].actual));
         nodes.iter().for_each(|&node| self.times[node].usual = usual);
     }
 

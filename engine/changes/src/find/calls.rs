@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use hashbrown::HashMap;
+
 use super::{Detail, Finding, hits_per_second, named};
 use crate::{
     chart,
@@ -48,7 +50,7 @@ struct Calls<'a> {
 
 pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
     let nodes = &visits.forest.nodes;
-    let mut operations: BTreeMap<(usize, usize), Vec<usize>> = BTreeMap::new();
+    let mut operations: HashMap<(usize, usize), Vec<usize>> = HashMap::new();
     for node in (0..nodes.len()).filter(|&node| is_regular(visits, node)) {
         let parents = operations.entry((nodes[node].operation, visits.step(node))).or_default();
         // Spans of one trace share their fate, so only the first of them is an observation.
@@ -56,13 +58,18 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
             parents.push(node);
         }
     }
+    let mut operations: Vec<((usize, usize), Vec<usize>)> = operations.into_iter().collect();
+    operations.sort_unstable_by_key(|it| it.0);
     let mut series = Vec::new();
-    for parents in operations.values_mut() {
-        parents.sort_by_key(|&node| nodes[node].row.start_unix_nano);
+    for (_, parents) in &mut operations {
+        parents.sort_by_cached_key(|&node| nodes[node].row.start_unix_nano);
         series.extend(callers(visits, parents).into_iter().map(|call| (&*parents, call)));
     }
     let mut findings = Vec::new();
     for (parents, (call, places)) in &series {
+        if (parents.len() as f64) < scan::OBSERVATIONS_MIN {
+            continue;
+        }
         let mut counts = vec![0.0; parents.len()];
         places.iter().for_each(|&at| counts[at] += 1.0);
         let calls = Calls { visits, sample, parents, call: *call, counts, peers: series.len() };
@@ -110,10 +117,12 @@ impl Calls<'_> {
     }
 
     fn repeated(&self) -> Vec<Finding> {
-        if self.counts.iter().all(|&count| count <= 1.0) {
+        // Most operations always make the same calls. A hit has at least twice the usual number.
+        let fewest = self.counts.iter().copied().fold(f64::MAX, f64::min).max(1.0);
+        if self.counts.iter().all(|&count| count < 2.0 * fewest) {
             return Vec::new();
         }
-        let usual = usual(&self.counts).max(1.0);
+        let usual = usual(self.counts.iter().copied()).max(1.0);
         let sizes: Vec<Size> = (self.counts.iter().enumerate())
             .map(|(at, count)| Size {
                 time: self.time(at),

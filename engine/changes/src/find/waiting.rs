@@ -76,7 +76,7 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
     messages.sort_by_key(|&((node, _), _)| nodes[node].row.start_unix_nano);
     let (consumers, waits): (Vec<usize>, Vec<f64>) =
         messages.iter().map(|&((node, _), wait)| (node, wait)).unzip();
-    let usual = usual(&waits) + WAIT_NOISE_SECONDS;
+    let usual = usual(waits.iter().copied()) + WAIT_NOISE_SECONDS;
     let mut sizes: Vec<Size> = (consumers.iter().zip(&waits))
         .map(|(&node, wait)| Size {
             time: nodes[node].start(),
