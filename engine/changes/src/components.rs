@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Of two components that explain the same symptoms, the earlier class is the origin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Class {
     Version,
     Pod,

@@ -55,6 +55,12 @@ pub(crate) enum Label {
     Reason,
 }
 
+impl Label {
+    fn bit(self) -> u32 {
+        1 << (self as u32)
+    }
+}
+
 /// If a span has several keys of a label, the first one counts.
 pub(crate) fn keys() -> Vec<(Label, Key<'static>)> {
     let of_resources: [(Label, &[&'static str]); 4] = [
@@ -102,6 +108,8 @@ pub(crate) struct Labels<'a> {
     spans: &'a Spans,
     /// Per attribute: its label, and its index in [`keys`]. A placeholder comes last.
     keys: Vec<Option<(Label, u8)>>,
+    /// One bit for each label that any span has. A search for another label need not read the span.
+    present: u32,
 }
 
 impl<'a> Labels<'a> {
@@ -118,7 +126,10 @@ impl<'a> Labels<'a> {
                 matches!(spans.value(id), Value::Text(it) if wording::is_placeholder(it));
             Some((label, if is_vague { u8::MAX } else { at }))
         };
-        Self { spans, keys: (0..spans.attribute_count()).map(AttributeId).map(index).collect() }
+        let keys: Vec<Option<(Label, u8)>> =
+            (0..spans.attribute_count()).map(AttributeId).map(index).collect();
+        let present = keys.iter().flatten().fold(0_u32, |bits, it| bits | it.0.bit());
+        Self { spans, keys, present }
     }
 
     fn all(
@@ -126,7 +137,9 @@ impl<'a> Labels<'a> {
         row: &Row,
         label: Label,
     ) -> impl Iterator<Item = (u8, Option<&'a str>, AttributeId)> {
-        self.spans.attributes_of(row).iter().filter_map(move |&id| match self.keys[id.0 as usize] {
+        let is_present = self.present & label.bit() != 0;
+        let ids: &[AttributeId] = if is_present { self.spans.attributes_of(row) } else { &[] };
+        ids.iter().filter_map(move |&id| match self.keys[id.0 as usize] {
             Some((own, at)) if own == label => Some((at, self.text_of(id), id)),
             _ => None,
         })

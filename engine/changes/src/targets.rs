@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use skein_base::conventions::{
     MESSAGING_SYSTEM, RPC_SERVICE, TargetForm, peer_keys, split_port, split_url,
 };
@@ -12,7 +12,7 @@ use crate::{
     components::Class,
     keys,
     labels::{Label, Labels},
-    spans::{AttributeId, Key, Row, Spans, Value},
+    spans::{AttributeId, Key, Row, Spans, StoredKey, Value},
     statistics::heaviest,
     text::{escaped, quoted},
     visits::{AS_A_RULE, Role, Visits},
@@ -59,8 +59,12 @@ fn port(labels: &Labels<'_>, row: &Row) -> Option<u16> {
 /// has one only if the host is called on several.
 pub(crate) fn set_addresses(spans: &mut Spans) {
     let labels = Labels::new(spans);
-    let names: Vec<_> =
-        (0..spans.attribute_count()).map(|id| named_by(spans, AttributeId(id))).collect();
+    let naming: HashSet<StoredKey> =
+        naming_keys().filter_map(|it| spans.find_text(it.0)).map(StoredKey::Span).collect();
+    let name = |id: AttributeId| {
+        if naming.contains(&spans.stored_key(id)) { named_by(spans, id) } else { None }
+    };
+    let names: Vec<_> = (0..spans.attribute_count()).map(AttributeId).map(name).collect();
     let mut hosts: HashMap<&str, BTreeMap<Option<u16>, Vec<usize>>> = HashMap::new();
     for (at, row) in spans.rows.iter().enumerate() {
         let found = spans.attributes_of(row).iter().filter_map(|id| names[id.0 as usize]);
@@ -94,7 +98,7 @@ pub(crate) fn find<'a>(visits: &Visits<'a>) -> Vec<Option<Target<'a>>> {
         let name = visits.address(node).filter(|_| visits.roles[node] == Role::Work)?;
         if visits
             .label(node, Label::DatabaseSystem)
-            .or(visits.label(node, Label::Statement))
+            .or_else(|| visits.label(node, Label::Statement))
             .is_some()
         {
             return Some(Target { class: Class::Database, name });
@@ -114,12 +118,16 @@ pub(crate) fn find<'a>(visits: &Visits<'a>) -> Vec<Option<Target<'a>>> {
         visits,
         calls: BTreeMap::new(),
         by_name: BTreeMap::new(),
-        services: (forest.operations.iter().map(|it| it.0))
+        services: (forest.services.iter().copied())
             .chain(services.keys().map(|&it| split_port(it).0))
             .collect(),
     };
+    let mut seen = HashSet::new();
     for (node, target) in targets.iter().enumerate() {
-        if let Some(target) = target.filter(|it| it.class != Class::Callee) {
+        let row = forest.nodes[node].row;
+        if let Some(target) = target.filter(|it| it.class != Class::Callee)
+            && seen.insert((row.service, row.address, target.class))
+        {
             known.calls.entry(forest.service(node)).or_default().entry(target).or_insert(node);
             known.by_name.entry(target.name).or_insert(target);
         }
@@ -139,20 +147,22 @@ pub(crate) fn find<'a>(visits: &Visits<'a>) -> Vec<Option<Target<'a>>> {
 /// Returns the addresses at which one instrumented service answers as a rule.
 fn services_by_address<'a>(visits: &Visits<'a>) -> HashMap<&'a str, &'a str> {
     let forest = visits.forest;
-    let mut answers: HashMap<&str, Vec<Option<&str>>> = HashMap::new();
+    let mut answers: HashMap<u32, Vec<Option<usize>>> = HashMap::new();
     for (node, span) in forest.nodes.iter().enumerate() {
         let child = forest.children(node).next();
         if span.row.kind == Kind::Client
             && child.map_or(!span.row.failed, |it| forest.nodes[it].row.kind == Kind::Server)
             && visits.roles[node] != Role::Unanswered
-            && let Some(address) = visits.address(node)
+            && let Some(address) = span.row.address
         {
-            answers.entry(address).or_default().push(child.map(|it| forest.service(it)));
+            let service = child.map(|it| forest.service_numbers[forest.nodes[it].operation]);
+            answers.entry(address).or_default().push(service);
         }
     }
     let usual = answers.into_iter().filter_map(|(address, services)| {
         let (service, share) = heaviest(services.into_iter().map(|it| (it, 1.0)))?;
-        Some((address, service.filter(|_| share >= AS_A_RULE)?))
+        let service = service.filter(|_| share >= AS_A_RULE)?;
+        Some((forest.spans.text(address), forest.services[service]))
     });
     usual.collect()
 }
