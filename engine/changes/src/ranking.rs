@@ -19,6 +19,9 @@ use crate::{
 /// Smaller differences explain nothing, however sure they are.
 pub(crate) const SCORE_MIN: f64 = 0.02;
 
+/// A value must be in this many selected traces. Each id is in one trace, and is no difference.
+const HITS_MIN: usize = 2;
+
 /// Up to this many different numbers, such as statuses, are compared only as values.
 const FEW_NUMBERS: usize = 6;
 
@@ -97,17 +100,51 @@ fn ranked(comparison: &Comparison<'_>, own: Option<&Query>, is_mixed: bool) -> V
     if let Some(own) = own {
         own.visit_fields(&mut |field| ranking.own.push(field));
     }
-    let facts = collect(comparison, &sides);
+    let facts = collect(comparison, &sides, selected);
     let mut entries = ranking.values(&facts);
     entries.extend(ranking.ranges(&facts));
     entries.extend(ranking.absences());
     fold(entries, comparison.preferred)
 }
 
-/// Returns the traces that have each fact.
-fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, Fact), Traces> {
+/// Returns for each attribute whether it describes an outcome, or None if it can be no difference.
+/// Most attributes are ids, or belong to services that the `selected` traces do not reach.
+fn classify(forest: &Forest<'_>, selected: &[&[usize]]) -> Vec<Option<bool>> {
+    let spans = forest.spans;
+    // Per attribute: the number of selected traces that have it, and the last of them.
+    let mut hits = vec![(0_usize, usize::MAX); spans.attribute_count() as usize];
+    for (trace, focus) in selected.iter().enumerate() {
+        for node in &forest.nodes[forest.traces[forest.nodes[focus[0]].trace].nodes.clone()] {
+            for id in spans.attributes_of(node.row) {
+                let (count, last) = &mut hits[id.0 as usize];
+                *count += usize::from(*last != trace);
+                *last = trace;
+            }
+        }
+    }
+    let mut known: HashMap<StoredKey, Option<bool>> = HashMap::new();
+    let of_attribute = |(id, (count, _)): (AttributeId, (usize, usize))| {
+        // A rare number still counts in a range.
+        if count < HITS_MIN && matches!(spans.value(id), Value::Text(_)) {
+            return None;
+        }
+        *known.entry(spans.stored_key(id)).or_insert_with_key(|stored| {
+            let key = spans.key(id);
+            let is_compared = !spans.incomplete.contains(stored) && !keys::is_log_correlation(key);
+            is_compared.then(|| keys::is_outcome(key))
+        })
+    };
+    (0..spans.attribute_count()).map(AttributeId).zip(hits).map(of_attribute).collect()
+}
+
+/// Returns the traces that have each fact. The first `selected` of the `sides` are the selected ones.
+fn collect(
+    comparison: &Comparison<'_>,
+    sides: &[&[usize]],
+    selected: usize,
+) -> HashMap<(Place, Fact), Traces> {
     let (forest, spans) = (comparison.forest, comparison.forest.spans);
-    let mut outcomes: HashMap<StoredKey, bool> = HashMap::new();
+    let outcomes = classify(forest, &sides[..selected]);
     let mut facts: HashMap<(Place, Fact), Traces> = HashMap::new();
     // Only the names of steps below the selected spans are of interest. Both sides count them in the
     // whole trace, because their queries may match different spans.
@@ -144,9 +181,9 @@ fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, F
                 note(Group::Failure, Fact::Failed);
             }
             for &id in spans.attributes_of(node.row) {
-                let key = spans.stored_key(id);
-                if !*outcomes.entry(key).or_insert_with(|| keys::is_outcome(spans.key(id))) {
-                    let is_resource = matches!(key, StoredKey::Resource(_));
+                let Some(is_outcome) = outcomes[id.0 as usize] else { continue };
+                if !is_outcome {
+                    let is_resource = matches!(spans.stored_key(id), StoredKey::Resource(_));
                     note(if is_resource { Group::Common } else { group }, Fact::Attribute(id));
                 } else if shows_failure {
                     note(Group::Failure, Fact::Attribute(id));
@@ -156,11 +193,7 @@ fn collect(comparison: &Comparison<'_>, sides: &[&[usize]]) -> HashMap<(Place, F
     }
     facts.retain(|(_, fact), _| match fact {
         Fact::Name(name) => names.contains(name),
-        Fact::Attribute(id) => {
-            !spans.incomplete.contains(&spans.stored_key(*id))
-                && !keys::is_log_correlation(spans.key(*id))
-        }
-        Fact::Failed => true,
+        Fact::Attribute(_) | Fact::Failed => true,
     });
     facts
 }
@@ -188,8 +221,7 @@ impl Ranking<'_> {
     /// Returns how many selected traces are among `traces`, and the score.
     fn score(&self, traces: &[u32]) -> Option<(usize, f64)> {
         let hits = traces.partition_point(|&trace| (trace as usize) < self.selected);
-        // Each id is in one trace, and is no difference.
-        if hits < 2 {
+        if hits < HITS_MIN {
             return None;
         }
         let score = difference_at_least((hits, self.selected), (traces.len() - hits, self.others));
