@@ -43,7 +43,7 @@ pub(crate) fn failed_spans<'a>(
             open.extend(nodes[node].parent);
         }
     }
-    spans.retain(|&node| nodes[node].row.failed);
+    spans.retain(|&node| nodes[node].failed);
     spans
 }
 

@@ -31,8 +31,14 @@ pub(crate) struct Forest<'a> {
     transports: Vec<bool>,
 }
 
+/// A span in its tree. It repeats the fields of its row that most passes read, because the rows are
+/// in another order, and reading one usually misses the CPU cache.
 pub(crate) struct Node<'a> {
     pub(crate) row: &'a Row,
+    pub(crate) kind: Kind,
+    pub(crate) failed: bool,
+    pub(crate) start_unix_nano: u64,
+    pub(crate) duration_nanos: u64,
     pub(crate) trace: usize,
     pub(crate) operation: usize,
     /// None for a root, and for a span whose parent is missing.
@@ -52,15 +58,15 @@ pub(crate) struct Trace {
 impl Node<'_> {
     /// Unix seconds.
     pub(crate) fn start(&self) -> f64 {
-        self.row.start_unix_nano as f64 / 1e9
+        self.start_unix_nano as f64 / 1e9
     }
 
     pub(crate) fn seconds(&self) -> f64 {
-        self.row.duration_nanos as f64 / 1e9
+        self.duration_nanos as f64 / 1e9
     }
 
     pub(crate) fn end_unix_nano(&self) -> u64 {
-        self.row.start_unix_nano.saturating_add(self.row.duration_nanos)
+        self.start_unix_nano.saturating_add(self.duration_nanos)
     }
 }
 
@@ -75,13 +81,14 @@ impl<'a> Forest<'a> {
         let mut rows: Vec<(u64, &Row, usize)> = (spans.rows.iter())
             .map(|row| (trace_rank(&row.trace_id), row, numbers[&(row.service, row.name)]))
             .collect();
-        rows.sort_unstable_by(|a, b| {
-            let key = |&(_, row, operation): &(u64, &Row, usize)| {
+        // The first sort reads no row, and the second one only those of one trace at a time.
+        rows.sort_unstable_by_key(|it| it.0);
+        for trace in rows.chunk_by_mut(|a, b| a.0 == b.0) {
+            trace.sort_unstable_by_key(|&(_, row, operation)| {
                 let ids = (u128::from_be_bytes(row.trace_id), u64::from_be_bytes(row.span_id));
                 (ids, row.start_unix_nano, row.duration_nanos, operation, row.failed, !row.matched)
-            };
-            a.0.cmp(&b.0).then_with(|| key(a).cmp(&key(b)))
-        });
+            });
+        }
         rows.dedup_by_key(|(_, row, _)| (row.trace_id, row.span_id));
 
         let mut services = Vec::new();
@@ -110,7 +117,8 @@ impl<'a> Forest<'a> {
     /// Adds the spans of a trace, which are in the order of their ids. Spans whose parents form a
     /// circle are below no root, and are left out.
     fn add_trace(&mut self, rows: &[(u64, &'a Row, usize)]) {
-        let place = |id: SpanId| rows.binary_search_by_key(&id, |(_, row, _)| row.span_id).ok();
+        let ids: Vec<u64> = rows.iter().map(|it| u64::from_be_bytes(it.1.span_id)).collect();
+        let place = |id: SpanId| ids.binary_search(&u64::from_be_bytes(id)).ok();
         let mut family: Vec<(Option<usize>, (bool, u64), usize)> = (rows.iter().enumerate())
             .map(|(at, (_, row, _))| {
                 let parent = place(row.parent_id).filter(|&parent| parent != at);
@@ -137,7 +145,18 @@ impl<'a> Forest<'a> {
             let entry = local.map_or(node, |parent| parent.entry);
             self.places[operation][usize::from(entry == node)] += 1;
             let trace = self.traces.len();
-            self.nodes.push(Node { row, trace, operation, parent, end: node + 1, entry });
+            self.nodes.push(Node {
+                row,
+                kind: row.kind,
+                failed: row.failed,
+                start_unix_nano: row.start_unix_nano,
+                duration_nanos: row.duration_nanos,
+                trace,
+                operation,
+                parent,
+                end: node + 1,
+                entry,
+            });
             stack.extend(children(Some(at)).map(|child| (child, Some(node))));
         }
         let nodes = first..self.nodes.len();
@@ -146,7 +165,7 @@ impl<'a> Forest<'a> {
                 self.nodes[parent].end = self.nodes[parent].end.max(self.nodes[node].end);
             }
         }
-        let starts = self.nodes[first..].iter().map(|node| node.row.start_unix_nano);
+        let starts = self.nodes[first..].iter().map(|node| node.start_unix_nano);
         if let Some(start_unix_nano) = starts.min() {
             self.traces.push(Trace { id: rows[0].1.trace_id, nodes, start_unix_nano });
         }

@@ -62,13 +62,13 @@ fn hurts(finding: &Finding, forest: &Forest<'_>) -> bool {
         // Instrumentation that sets no span kind may set no status either. A request that ends early
         // is then the only sign of a failure.
         Detail::MissingCalls { .. } => {
-            hits.all(|span| span.row.kind == Kind::Unspecified) && added_calls() < 0.0
+            hits.all(|span| span.kind == Kind::Unspecified) && added_calls() < 0.0
         }
         // A job serves nobody, and is expected to finish.
         Detail::Silence { is_called } => {
             is_called
                 && hits.any(|span| {
-                    span.parent.is_some() || matches!(span.row.kind, Kind::Server | Kind::Consumer)
+                    span.parent.is_some() || matches!(span.kind, Kind::Server | Kind::Consumer)
                 })
         }
     }

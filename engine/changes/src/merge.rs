@@ -171,7 +171,7 @@ fn still_answers(silence: &Finding, visits: &Visits<'_>) -> bool {
                 .callee(node)
                 .is_some_and(|it| forest.operations[it].0 == silence.origin.service)
     });
-    calls.map(|node| if forest.nodes[node].row.failed { -1_i64 } else { 1 }).sum::<i64>() > 0
+    calls.map(|node| if forest.nodes[node].failed { -1_i64 } else { 1 }).sum::<i64>() > 0
 }
 
 /// Returns the faults, the most important first, and the number of findings that were left out.
@@ -313,7 +313,7 @@ impl<'a> Facts<'a> {
             for &hit in some.clone() {
                 for entry in forest.entries_above(hit) {
                     *threads.entry(forest.service(entry)).or_default() += busy / some.len() as f64;
-                    if forest.nodes[entry].row.kind == crate::Kind::Consumer {
+                    if forest.nodes[entry].kind == crate::Kind::Consumer {
                         break;
                     }
                 }

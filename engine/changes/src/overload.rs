@@ -79,7 +79,7 @@ fn overloading<'a>(visits: &Visits<'a>, dependency: &str, period: &Period) -> Op
             && start <= period.last
         {
             let calls = forest.local(visit.node).filter(|&it| {
-                visits.dependency(it) == Some(dependency) && !forest.nodes[it].row.failed
+                visits.dependency(it) == Some(dependency) && !forest.nodes[it].failed
             });
             let calls = calls.count() as f64;
             load += if start >= period.start { calls } else { 0.0 };

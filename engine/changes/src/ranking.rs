@@ -177,7 +177,7 @@ fn collect(
             if is_selected && is_below && !is_focus {
                 names.insert(node.row.name);
             }
-            if shows_failure && node.row.failed {
+            if shows_failure && node.failed {
                 note(Group::Failure, Fact::Failed);
             }
             for &id in spans.attributes_of(node.row) {
@@ -202,7 +202,7 @@ fn collect(
 fn passes_on(forest: &Forest<'_>, node: usize) -> bool {
     // Errors rise through a few spans of a service. The bound keeps deep traces cheap.
     let mut below = (node + 1..forest.nodes[node].end).take(1000);
-    below.any(|at| forest.nodes[at].row.failed && forest.is_entry(at))
+    below.any(|at| forest.nodes[at].failed && forest.is_entry(at))
 }
 
 struct Ranking<'a> {

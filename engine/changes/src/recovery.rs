@@ -36,7 +36,7 @@ fn end_of(finding: &Finding, forest: &Forest<'_>, counts: &Counts, window: Windo
     let (operation, _) = heaviest(culprits.clone().map(|it| (it.operation, 1.0)))?;
     let slow = culprits.filter(|it| it.operation == operation);
     let calls = counts.operations.get(&forest.operation(operation))?;
-    let nanos = quantile(slow.clone().map(|it| it.row.duration_nanos as f64), 0.1) as u64;
+    let nanos = quantile(slow.clone().map(|it| it.duration_nanos as f64), 0.1) as u64;
     let bound = calls.duration_bounds().filter(|&it| it < nanos).max()?;
     // The calls of one trace share their fate, so they are one observation.
     let repeats = mean(slow.take(TRACES_MAX).map(|span| {

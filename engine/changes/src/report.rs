@@ -122,7 +122,7 @@ fn without_false_errors(finding: &Finding, visits: &Visits<'_>, hits: &[usize]) 
     let operations: BTreeSet<usize> = hits.iter().map(|&it| nodes[it].operation).collect();
     let phrase = |node: usize| wording::ordinary_result(visits.label(node, Label::Reason)?);
     let phrases: BTreeSet<&str> = (0..nodes.len())
-        .filter(|&it| !nodes[it].row.failed && operations.contains(&nodes[it].operation))
+        .filter(|&it| !nodes[it].failed && operations.contains(&nodes[it].operation))
         .filter_map(phrase)
         .collect();
     let pattern = Vec::from_iter(phrases).join(".*|.*");
@@ -148,7 +148,7 @@ fn services(fault: &Fault, forest: &Forest<'_>) -> Vec<String> {
         let is_error = matches!(finding.detail, Detail::Errors);
         for hit in some(forest, finding.hits.iter().copied()) {
             let callers =
-                forest.entries_above(hit).filter(|&it| !is_error || forest.nodes[it].row.failed);
+                forest.entries_above(hit).filter(|&it| !is_error || forest.nodes[it].failed);
             services.extend(callers.map(|entry| forest.service(entry)));
         }
     }
@@ -194,7 +194,7 @@ fn fallback_values<'a>(fault: &Fault, visits: &Visits<'a>, hits: &[usize]) -> BT
         let Some(failed) = visits.dependency(hit) else { continue };
         let entry = nodes[hit].entry;
         for (at, node) in (entry..).zip(&nodes[entry..nodes[entry].end]) {
-            let is_fallback = !node.row.failed
+            let is_fallback = !node.failed
                 && node.start() > nodes[hit].start()
                 && visits.dependency(at).is_some_and(|it| it != failed);
             let values = if is_fallback { &mut of_fallback } else { &mut of_rest };
@@ -421,7 +421,7 @@ fn affected(finding: &Finding, visits: &Visits<'_>, hits: &[usize]) -> Vec<Opera
             .chain(producers.get(&hit).map(|&producer| nodes[producer].entry));
         for (distance, entry) in chain.enumerate() {
             // A caller that has retried with success does not suffer from an error.
-            let is_spared = matches!(finding.detail, Detail::Errors) && !nodes[entry].row.failed;
+            let is_spared = matches!(finding.detail, Detail::Errors) && !nodes[entry].failed;
             if forest.service(entry) != finding.origin.service && !is_spared {
                 callers.entry(nodes[entry].operation).or_insert((0, distance)).0 += 1;
             }

@@ -52,7 +52,7 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
     let route = |trace: &Trace| (nodes[trace.nodes.start].operation, path(trace.nodes.start));
     let mut features = HashSet::new();
     for (trace, _) in forest.traces.iter().zip(&probes).filter(|it| *it.1) {
-        if trace.nodes.clone().any(|it| nodes[it].row.kind == Kind::Server && !is_probe(it)) {
+        if trace.nodes.clone().any(|it| nodes[it].kind == Kind::Server && !is_probe(it)) {
             features.insert(route(trace));
         }
     }
@@ -70,12 +70,12 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
     let linking = |root: usize| {
         let is_bare = forest.spans.links_of(nodes[root].row).is_empty();
         let child = forest.children(root).next();
-        child.filter(|&it| is_bare && nodes[it].row.kind == Kind::Consumer).unwrap_or(root)
+        child.filter(|&it| is_bare && nodes[it].kind == Kind::Consumer).unwrap_or(root)
     };
     let (mut servers, mut senders, mut linked) = (HashSet::new(), HashSet::new(), HashSet::new());
     for (at, node) in nodes.iter().enumerate().filter(|it| !probes[it.1.trace]) {
         let root = forest.traces[node.trace].nodes.start;
-        if matches!(node.row.kind, Kind::Server | Kind::Consumer) {
+        if matches!(node.kind, Kind::Server | Kind::Consumer) {
             servers.insert(node.row.service);
         }
         if at != root && forest.is_entry(at) && node.parent.is_some() {

@@ -38,9 +38,9 @@ pub(crate) struct Clocks<'a>(HashMap<&'a str, Vec<(u64, f64)>>);
 impl<'a> Clocks<'a> {
     pub(crate) fn new(visits: &Visits<'a>) -> Self {
         let nodes = &visits.forest.nodes;
-        let times = |node: usize| nodes[node].row.start_unix_nano..nodes[node].end_unix_nano();
+        let times = |node: usize| nodes[node].start_unix_nano..nodes[node].end_unix_nano();
         let calls = (0..nodes.len())
-            .filter(|&node| visits.roles[node] == Role::Client && !nodes[node].row.failed)
+            .filter(|&node| visits.roles[node] == Role::Client && !nodes[node].failed)
             .map(|node| (node, clock_skew(times(node), times(node + 1)) as f64 / 1e9));
         let mut clocks = Self::default();
         if calls.clone().all(|(_, skew)| skew == 0.0) {
@@ -66,7 +66,7 @@ impl<'a> Clocks<'a> {
     ) -> f64 {
         let ahead = |node: usize, share: f64| {
             let Some(calls) = self.0.get(machine(visits, node)) else { return 0.0 };
-            let start = visits.forest.nodes[node].row.start_unix_nano;
+            let start = visits.forest.nodes[node].start_unix_nano;
             let at = calls.partition_point(|call| call.0 < start);
             let near = &calls[at.saturating_sub(NEIGHBOURS)..(at + NEIGHBOURS).min(calls.len())];
             quantile(near.iter().map(|call| call.1), share)

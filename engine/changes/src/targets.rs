@@ -150,8 +150,8 @@ fn services_by_address<'a>(visits: &Visits<'a>) -> HashMap<&'a str, &'a str> {
     let mut answers: HashMap<u32, Vec<Option<usize>>> = HashMap::new();
     for (node, span) in forest.nodes.iter().enumerate() {
         let child = forest.children(node).next();
-        if span.row.kind == Kind::Client
-            && child.map_or(!span.row.failed, |it| forest.nodes[it].row.kind == Kind::Server)
+        if span.kind == Kind::Client
+            && child.map_or(!span.failed, |it| forest.nodes[it].kind == Kind::Server)
             && visits.roles[node] != Role::Unanswered
             && let Some(address) = span.row.address
         {

@@ -26,7 +26,7 @@ pub(crate) fn caused_by(fault: &Fault, visits: &Visits<'_>, sample: &Sample) -> 
         }
         for &hit in finding.hits.iter().filter(|_| lost > 0.0) {
             for entry in
-                forest.entries_above(hit).take_while(|&it| nodes[it].row.kind != Kind::Consumer)
+                forest.entries_above(hit).take_while(|&it| nodes[it].kind != Kind::Consumer)
             {
                 delayed.insert(entry);
                 blocked.extend(blocks.then(|| forest.service(entry)));
@@ -41,7 +41,7 @@ pub(crate) fn caused_by(fault: &Fault, visits: &Visits<'_>, sample: &Sample) -> 
         let Some(callee) = visits.callee(node) else { continue };
         let server = (visits.roles[node] == Role::Client).then(|| &nodes[node + 1]);
         let is_given_up =
-            call.row.failed && server.is_none_or(|it| it.end_unix_nano() > call.end_unix_nano());
+            call.failed && server.is_none_or(|it| it.end_unix_nano() > call.end_unix_nano());
         let is_during = period.contains(call.start());
         let is_hit = is_given_up
             && server.is_some()

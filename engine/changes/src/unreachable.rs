@@ -94,7 +94,7 @@ fn calls<'a>(visits: &Visits<'a>, class: Class, period: &Period) -> Calls<'a> {
     for visit in &visits.all {
         let node = &visits.forest.nodes[visit.node];
         let ends = if visits.roles[visit.node] == Role::Unanswered {
-            node.row.failed.then(|| (class.of(visits, visit.node), None))
+            node.failed.then(|| (class.of(visits, visit.node), None))
         } else {
             (visit.client.zip(class.of(visits, visit.node)))
                 .map(|(client, callee)| (class.of(visits, client), Some(callee)))

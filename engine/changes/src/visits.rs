@@ -145,7 +145,7 @@ impl<'a> Visits<'a> {
             usual_callees: HashMap::new(),
         };
         let mut by_time: Vec<usize> = (0..nodes.len()).collect();
-        by_time.sort_by_cached_key(|&node| nodes[node].row.start_unix_nano);
+        by_time.sort_by_cached_key(|&node| nodes[node].start_unix_nano);
         visits.find_unanswered(&by_time);
         visits.measure(&by_time);
         visits.origins = visits.find_origins();
@@ -233,7 +233,7 @@ impl<'a> Visits<'a> {
                 continue;
             }
             let mut succeeded = spans.clone();
-            succeeded.retain(|&node| !forest.nodes[node].row.failed);
+            succeeded.retain(|&node| !forest.nodes[node].failed);
             succeeded.retain(|&node| self.roles[node] == Role::Client || !self.is_recent(node));
             let are_answered = |spans: &[usize]| {
                 let answered = spans.iter().filter(|&&node| self.roles[node] == Role::Client);
@@ -284,7 +284,7 @@ impl<'a> Visits<'a> {
             forest.operations.iter().map(|it| wording::is_connecting(it.1)).collect();
         let mut known = HashMap::new();
         let waits = forest.nodes.iter().enumerate().map(|(node, span)| {
-            if span.row.failed {
+            if span.failed {
                 let messages = self.labels.texts(span.row, Label::Reason);
                 return messages
                     .into_iter()
@@ -336,7 +336,7 @@ impl<'a> Visits<'a> {
 
     fn set_usual(&mut self, nodes: &[usize]) {
         // Calls that fail fast would make the healthy ones look slow.
-        let is_sound = |node: &usize| !self.forest.nodes[*node].row.failed;
+        let is_sound = |node: &usize| !self.forest.nodes[*node].failed;
         let has_sound = nodes.iter().any(is_sound);
         let sound = nodes.iter().filter(|&it| !has_sound || is_sound(it));
         let usual = usual(sound.map(|&it| self.times[it].actual));
@@ -353,18 +353,18 @@ impl<'a> Visits<'a> {
             // Durations are right even if the clocks of the two machines disagree.
             return (span.seconds() - nodes[node + 1].seconds()).max(0.0);
         }
-        let (mut own, mut covered_to) = (span.row.duration_nanos, span.row.start_unix_nano);
+        let (mut own, mut covered_to) = (span.duration_nanos, span.start_unix_nano);
         let cover = |child: usize| {
             let child = &nodes[child];
             let end = child.end_unix_nano().min(span.end_unix_nano());
-            own -= end.saturating_sub(covered_to.max(child.row.start_unix_nano));
+            own -= end.saturating_sub(covered_to.max(child.start_unix_nano));
             covered_to = covered_to.max(end);
         };
         if others.is_empty() {
             children().for_each(cover);
         } else {
             let mut all: Vec<usize> = children().chain(others.iter().copied()).collect();
-            all.sort_by_key(|&it| nodes[it].row.start_unix_nano);
+            all.sort_by_key(|&it| nodes[it].start_unix_nano);
             all.into_iter().for_each(cover);
         }
         own as f64 / 1e9
@@ -375,9 +375,9 @@ impl<'a> Visits<'a> {
         // Some steps fail as a habit, such as look-ups in a cache. They explain no other failure.
         let mut balance = vec![0_i64; self.forest.operations.len()];
         for (node, span) in nodes.iter().enumerate() {
-            let is_tolerated = span.parent.is_some_and(|parent| !nodes[parent].row.failed);
+            let is_tolerated = span.parent.is_some_and(|parent| !nodes[parent].failed);
             if is_tolerated && !self.forest.is_entry(node) && self.uses[node] > Use::Example {
-                balance[span.operation] += if span.row.failed { 1 } else { -9 };
+                balance[span.operation] += if span.failed { 1 } else { -9 };
             }
         }
         let mut is_hedged = vec![false; nodes.len()];
@@ -387,7 +387,7 @@ impl<'a> Visits<'a> {
         }
         let fails_with_call = |node: usize| {
             is_step_of_call(self.forest, node)
-                && nodes[node].parent.is_some_and(|it| nodes[it].row.failed)
+                && nodes[node].parent.is_some_and(|it| nodes[it].failed)
         };
         let is_habit = |node: usize| {
             balance[nodes[node].operation] > 0
@@ -401,10 +401,10 @@ impl<'a> Visits<'a> {
         for (node, span) in nodes.iter().enumerate().rev() {
             // A failure counts through spans without a status: not every library sets one.
             if let Some(parent) = span.parent {
-                has_cause[parent] |= has_cause[node] || (span.row.failed && !is_habit(node));
+                has_cause[parent] |= has_cause[node] || (span.failed && !is_habit(node));
             }
         }
-        let is_origin = |node: usize| nodes[node].row.failed && !has_cause[node] && !is_habit(node);
+        let is_origin = |node: usize| nodes[node].failed && !has_cause[node] && !is_habit(node);
         (0..nodes.len()).map(is_origin).collect()
     }
 
@@ -412,8 +412,8 @@ impl<'a> Visits<'a> {
     fn had_no_time(&self, node: usize) -> bool {
         let nodes = &self.forest.nodes;
         let (call, entry) = (&nodes[node], &nodes[nodes[node].entry]);
-        call.row.kind == Kind::Client
-            && entry.row.failed
+        call.kind == Kind::Client
+            && entry.failed
             && call.start() - entry.start() >= AS_A_RULE * entry.seconds()
             && self.times[node].ratio() < LARGE_FACTOR
             && self.label(node, Label::Reason).is_some_and(wording::is_cancellation)
@@ -427,18 +427,17 @@ impl<'a> Visits<'a> {
             let other = &forest.nodes[other];
             let lead = (call.start() - other.start()) + (call.seconds() - other.seconds());
             other.operation == call.operation
-                && !other.row.failed
-                && other.end_unix_nano() > call.row.start_unix_nano
+                && !other.failed
+                && other.end_unix_nano() > call.start_unix_nano
                 && (-NOISE_SECONDS..=other.seconds()).contains(&lead)
         };
-        call.row.failed
+        call.failed
             && may_be_client(forest, node)
             && self
                 .label(node, Label::Reason)
                 .is_some_and(|it| it.to_lowercase().contains("cancel"))
             && call.parent.is_some_and(|it| {
-                !forest.nodes[it].row.failed
-                    && forest.children(it).take(SIBLINGS_MAX).any(is_winner)
+                !forest.nodes[it].failed && forest.children(it).take(SIBLINGS_MAX).any(is_winner)
             })
     }
 
@@ -466,7 +465,7 @@ impl<'a> Visits<'a> {
     pub(crate) fn step(&self, node: usize) -> usize {
         let (forest, span) = (self.forest, &self.forest.nodes[node]);
         let is_unnamed =
-            span.row.kind == Kind::Internal && wording::is_unnamed_handler(forest.name(node));
+            span.kind == Kind::Internal && wording::is_unnamed_handler(forest.name(node));
         if is_unnamed { forest.nodes[span.entry].operation } else { span.operation }
     }
 
@@ -495,8 +494,7 @@ impl<'a> Visits<'a> {
 
 /// Spans without a kind count too, unless a request enters the service with them.
 fn may_be_client(forest: &Forest<'_>, node: usize) -> bool {
-    matches!(forest.nodes[node].row.kind, Kind::Client | Kind::Unspecified)
-        && !forest.is_entry(node)
+    matches!(forest.nodes[node].kind, Kind::Client | Kind::Unspecified) && !forest.is_entry(node)
 }
 
 /// Returns whether a span is a detail of its parent's call, such as a DNS lookup or a TLS handshake.
@@ -512,7 +510,7 @@ fn is_step_of_call(forest: &Forest<'_>, node: usize) -> bool {
             .find(|&it| !nesting::is_transport(forest, it))
             .is_some_and(|it| is_call(forest.nodes[it].row))
     } else {
-        span.row.kind == Kind::Internal
+        span.kind == Kind::Internal
             && span.end == node + 1
             && above.next().is_some_and(|it| is_call(forest.nodes[it].row))
     }
@@ -520,7 +518,7 @@ fn is_step_of_call(forest: &Forest<'_>, node: usize) -> bool {
 
 fn role(forest: &Forest<'_>, node: usize) -> Role {
     let is_server =
-        |child: usize| forest.is_entry(child) && forest.nodes[child].row.kind != Kind::Consumer;
+        |child: usize| forest.is_entry(child) && forest.nodes[child].kind != Kind::Consumer;
     let has_children = forest.nodes[node].end > node + 1;
     if may_be_client(forest, node)
         && has_children
@@ -577,12 +575,12 @@ impl<'a> LinkEnds<'a> {
         let nodes = &self.forest.nodes;
         let consumer = &nodes[entry];
         let parent = consumer.parent.filter(|&parent| {
-            consumer.row.kind == Kind::Consumer || nodes[parent].row.kind == Kind::Producer
+            consumer.kind == Kind::Consumer || nodes[parent].kind == Kind::Producer
         });
         let linked = self.forest.spans.links_of(consumer.row).iter();
         let producer = (linked.filter_map(|link| self.nodes.get(link).copied()).chain(parent))
             .min_by_key(|&producer| (nodes[producer].end_unix_nano(), producer))?;
-        let wait = consumer.row.start_unix_nano.saturating_sub(nodes[producer].end_unix_nano());
+        let wait = consumer.start_unix_nano.saturating_sub(nodes[producer].end_unix_nano());
         Some((producer, wait as f64 / 1e9))
     }
 }

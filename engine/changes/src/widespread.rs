@@ -82,7 +82,7 @@ fn own_work<'a>(visits: &Visits<'a>) -> Work<'a> {
         visits.roles[*node] == Role::Work
             && visits.targets[*node].is_none()
             && !visits.waits_for_connection[*node]
-            && !matches!(forest.nodes[*node].row.kind, Kind::Client | Kind::Producer)
+            && !matches!(forest.nodes[*node].kind, Kind::Client | Kind::Producer)
     };
     for entry in visits.all.iter().map(|it| it.node).filter(|&it| forest.is_entry(it)) {
         if !matches!(visits.trace_kind(entry), TraceKind::Probe | TraceKind::Poll) {

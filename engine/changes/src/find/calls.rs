@@ -62,7 +62,7 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
     operations.sort_unstable_by_key(|it| it.0);
     let mut series = Vec::new();
     for (_, parents) in &mut operations {
-        parents.sort_by_cached_key(|&node| nodes[node].row.start_unix_nano);
+        parents.sort_by_cached_key(|&node| nodes[node].start_unix_nano);
         series.extend(callers(visits, parents).into_iter().map(|call| (&*parents, call)));
     }
     let mut findings = Vec::new();
@@ -82,12 +82,11 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
 /// After an error, calls are retried or skipped. That is a part of the error.
 fn is_regular(visits: &Visits<'_>, node: usize) -> bool {
     let nodes = &visits.forest.nodes;
-    let is_sound =
-        |child: usize| !nodes[child].row.failed && visits.roles[child] != Role::Unanswered;
+    let is_sound = |child: usize| !nodes[child].failed && visits.roles[child] != Role::Unanswered;
     visits.uses[node] > Use::Example
         && !matches!(visits.trace_kind(node), TraceKind::Probe | TraceKind::Poll)
         && visits.roles[node] == Role::Work
-        && !nodes[node].row.failed
+        && !nodes[node].failed
         && visits.forest.children(node).all(is_sound)
 }
 
@@ -101,7 +100,7 @@ fn callers(visits: &Visits<'_>, parents: &[usize]) -> Vec<(usize, Vec<usize>)> {
     for (at, &parent) in parents.iter().enumerate() {
         // A consumer's span comes when it likes, perhaps after the window.
         let children = (visits.forest.children(parent))
-            .filter(|&child| visits.forest.nodes[child].row.kind != crate::Kind::Consumer);
+            .filter(|&child| visits.forest.nodes[child].kind != crate::Kind::Consumer);
         children.for_each(|child| calls.entry(called(visits, child)).or_default().push(at));
     }
     let mut calls: Vec<_> = calls.into_iter().collect();

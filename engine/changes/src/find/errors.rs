@@ -162,7 +162,7 @@ fn of_candidate(visits: &Visits<'_>, sample: &Sample, candidate: &Candidate) -> 
         Some(nodes[node].operation) == number
             || (operation.operation.is_empty() && forest.service(node) == operation.service)
     });
-    let (mut hits, others): (Vec<_>, Vec<_>) = spans.partition(|&node| nodes[node].row.failed);
+    let (mut hits, others): (Vec<_>, Vec<_>) = spans.partition(|&node| nodes[node].failed);
     hits.retain(|&node| episode.period.contains(nodes[node].start()));
     let failed = hits.len();
     hits.retain(|&node| visits.origins[node] && visits.trace_kind(node) != TraceKind::Probe);

@@ -72,7 +72,7 @@ fn queues(visits: &Visits<'_>, sample: &Sample) -> Vec<Vec<Message>> {
     };
     let mut queues: BTreeMap<(usize, Option<&str>), Vec<usize>> = BTreeMap::new();
     for (node, span) in nodes.iter().enumerate() {
-        if span.row.kind == Kind::Producer && !span.row.failed && visits.uses[node] == Use::All {
+        if span.kind == Kind::Producer && !span.failed && visits.uses[node] == Use::All {
             queues
                 .entry((span.operation, visits.label(node, Label::Queue)))
                 .or_default()
@@ -81,7 +81,7 @@ fn queues(visits: &Visits<'_>, sample: &Sample) -> Vec<Vec<Message>> {
     }
     let mut all = Vec::new();
     for mut producers in queues.into_values() {
-        producers.sort_by_key(|&it| nodes[it].row.start_unix_nano);
+        producers.sort_by_key(|&it| nodes[it].start_unix_nano);
         let (first, mut received) = (earliest(&producers), BTreeMap::<&str, f64>::new());
         for &producer in first {
             let services: BTreeSet<&str> =

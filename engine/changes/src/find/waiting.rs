@@ -73,7 +73,7 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
         waits.take(if is_retried { 1 } else { 2 }).max_by(|a, b| a.1.total_cmp(&b.1))
     });
     let mut messages: Vec<((usize, usize), f64)> = messages.collect();
-    messages.sort_by_key(|&((node, _), _)| nodes[node].row.start_unix_nano);
+    messages.sort_by_key(|&((node, _), _)| nodes[node].start_unix_nano);
     let (consumers, waits): (Vec<usize>, Vec<f64>) =
         messages.iter().map(|&((node, _), wait)| (node, wait)).unzip();
     let usual = usual(waits.iter().copied()) + WAIT_NOISE_SECONDS;
