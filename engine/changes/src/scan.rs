@@ -128,8 +128,8 @@ impl Tally {
     }
 
     /// Returns an upper bound of how far [`ln_healthy`](Self::ln_healthy) is below
-    /// [`ln_own_share`](Self::ln_own_share). If any share is as likely as any other, which is so in a
-    /// tenth of the healthy series, so is any number of hits.
+    /// [`ln_own_share`](Self::ln_own_share). A tenth of the healthy series may have any share. In
+    /// these, each of the `all + 1` possible numbers of hits is equally likely.
     fn healthy_loss_max(self) -> f64 {
         (10.0 * (self.all + 1.0)).ln()
     }
