@@ -228,6 +228,11 @@ impl<'a> Forest<'a> {
         self.operations[self.nodes[node].operation].0
     }
 
+    /// Sorts spans by their start. Those that start together keep their order.
+    pub(crate) fn sort_by_start(&self, nodes: &mut [usize]) {
+        nodes.sort_by_cached_key(|&node| self.nodes[node].start_unix_nano);
+    }
+
     /// Groups items by the service of their operation, in the order of the alphabet. No group is empty.
     pub(crate) fn by_service<T>(
         &self,

@@ -144,24 +144,24 @@ impl<'a> Visits<'a> {
             callees: BTreeMap::new(),
             usual_callees: HashMap::new(),
         };
-        let mut by_time: Vec<usize> = (0..nodes.len()).collect();
-        by_time.sort_by_cached_key(|&node| nodes[node].start_unix_nano);
-        visits.find_unanswered(&by_time);
-        visits.measure(&by_time);
+        // Each pass reads the nodes in their own order, which keeps a span's relatives in the CPU
+        // cache. Only its results are sorted by time.
+        visits.find_unanswered();
+        visits.measure();
         visits.origins = visits.find_origins();
-        visits.await_server_spans(&by_time);
+        visits.await_server_spans();
         visits.targets = targets::find(&visits);
         visits.waits_for_connection = visits.find_connection_waits();
 
         let (ends, clocks) = (LinkEnds::new(forest), Clocks::new(&visits));
         let mut edges: HashSet<[usize; 2]> = HashSet::new();
-        for node in by_time {
+        for (node, span) in nodes.iter().enumerate() {
             let Some(mut visit) = visits.visit(node) else { continue };
             visit.message = ends.message(node).map(|(producer, wait)| {
                 (producer, (wait - clocks.apparent_wait(&visits, producer, node)).max(0.0))
             });
             let caller = visit.message.map(|(producer, _)| producer);
-            if let Some(caller) = caller.or(visit.client).or(nodes[node].parent) {
+            if let Some(caller) = caller.or(visit.client).or(span.parent) {
                 let operations = [nodes[caller].operation, visit.operation];
                 edges.insert(operations.map(|operation| forest.service_numbers[operation]));
             }
@@ -169,6 +169,7 @@ impl<'a> Visits<'a> {
                 visits.all.push(visit);
             }
         }
+        visits.all.sort_by_cached_key(|visit| nodes[visit.node].start_unix_nano);
         for edge in edges {
             let [caller, callee] = edge.map(|service| forest.services[service]);
             visits.callees.entry(caller).or_default().insert(callee);
@@ -211,7 +212,7 @@ impl<'a> Visits<'a> {
         (nodes[node].parent.map(|parent| nodes[parent].operation), nodes[node].operation)
     }
 
-    fn find_unanswered(&mut self, by_time: &[usize]) {
+    fn find_unanswered(&mut self) {
         let forest = self.forest;
         // Per operation: whether it has calls without a server span, and calls with one. Few have both.
         let mut sorts = vec![[false; 2]; forest.operations.len()];
@@ -220,7 +221,8 @@ impl<'a> Visits<'a> {
         }
         let is_mixed = |node: usize| sorts[forest.nodes[node].operation] == [true; 2];
         let mut places: HashMap<_, Vec<usize>> = HashMap::new();
-        for &node in by_time.iter().filter(|&&node| is_mixed(node) && may_be_client(forest, node)) {
+        let calls = (0..forest.nodes.len()).filter(|&node| may_be_client(forest, node));
+        for node in calls.filter(|&node| is_mixed(node)) {
             // One operation may send `GET` to several hosts. An IP address names only a replica.
             let host = self
                 .address(node)
@@ -228,10 +230,11 @@ impl<'a> Visits<'a> {
                 .map(|(host, port)| (host.starts_with(char::is_alphabetic).then_some(host), port));
             places.entry((self.place(node), host)).or_default().push(node);
         }
-        for spans in places.values() {
+        for mut spans in places.into_values() {
             if spans.iter().all(|&node| self.roles[node] == Role::Client) {
                 continue;
             }
+            forest.sort_by_start(&mut spans);
             let mut succeeded = spans.clone();
             succeeded.retain(|&node| !forest.nodes[node].failed);
             succeeded.retain(|&node| self.roles[node] == Role::Client || !self.is_recent(node));
@@ -262,13 +265,14 @@ impl<'a> Visits<'a> {
 
     /// A call that has just failed may still get its server span, and with it the true origin. So it
     /// is charged to the callee only if other calls have recently stayed without an answer.
-    fn await_server_spans(&mut self, by_time: &[usize]) {
+    fn await_server_spans(&mut self) {
         let (nodes, mut unanswered) = (&self.forest.nodes, HashSet::new());
         let since = self.complete_until - 6.0 * EXPORT_SECONDS;
-        for &node in by_time {
-            if self.roles[node] != Role::Unanswered || !self.origins[node] {
-                continue;
-            }
+        let mut failed: Vec<usize> = (0..nodes.len())
+            .filter(|&node| self.roles[node] == Role::Unanswered && self.origins[node])
+            .collect();
+        self.forest.sort_by_start(&mut failed);
+        for node in failed {
             let callee = self.callee(node).map(|it| self.forest.operations[it].0);
             if self.is_recent(node) {
                 self.origins[node] = unanswered.contains(&callee);
@@ -297,11 +301,11 @@ impl<'a> Visits<'a> {
         waits.collect()
     }
 
-    fn measure(&mut self, by_time: &[usize]) {
+    fn measure(&mut self) {
         let forest = self.forest;
         let awaited = nesting::awaited(forest);
         let mut places: HashMap<_, Vec<usize>> = HashMap::new();
-        for &node in by_time {
+        for node in 0..forest.nodes.len() {
             // The time of an unanswered call includes the callee's work, so it fits no usual time.
             if self.roles[node] != Role::Unanswered
                 && self.uses[node] != Use::Example
@@ -313,19 +317,20 @@ impl<'a> Visits<'a> {
             }
         }
         let address = |node: usize| forest.nodes[node].row.address;
-        for nodes in places.values() {
-            self.set_usual(nodes);
+        for mut nodes in places.into_values() {
+            forest.sort_by_start(&mut nodes);
+            self.set_usual(&nodes);
             if nodes.iter().all(|&node| address(node) == address(nodes[0])) {
                 continue;
             }
             // Calls named `POST` have a usual time per address. A new address is compared with the old ones.
             let mut addresses: HashMap<u32, Vec<usize>> = HashMap::new();
-            for &node in nodes {
+            for &node in &nodes {
                 if let Some(address) = address(node) {
                     addresses.entry(address).or_default().push(node);
                 }
             }
-            let early = forest.nodes[nodes[earliest(nodes).len() - 1]].start();
+            let early = forest.nodes[nodes[earliest(&nodes).len() - 1]].start();
             for calls in addresses.values() {
                 if forest.nodes[calls[0]].start() <= early {
                     self.set_usual(calls);

@@ -62,7 +62,7 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
     operations.sort_unstable_by_key(|it| it.0);
     let mut series = Vec::new();
     for (_, parents) in &mut operations {
-        parents.sort_by_cached_key(|&node| nodes[node].start_unix_nano);
+        visits.forest.sort_by_start(parents);
         series.extend(callers(visits, parents).into_iter().map(|call| (&*parents, call)));
     }
     let mut findings = Vec::new();

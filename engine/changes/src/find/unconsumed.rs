@@ -81,7 +81,7 @@ fn queues(visits: &Visits<'_>, sample: &Sample) -> Vec<Vec<Message>> {
     }
     let mut all = Vec::new();
     for mut producers in queues.into_values() {
-        producers.sort_by_key(|&it| nodes[it].start_unix_nano);
+        forest.sort_by_start(&mut producers);
         let (first, mut received) = (earliest(&producers), BTreeMap::<&str, f64>::new());
         for &producer in first {
             let services: BTreeSet<&str> =
