@@ -12,12 +12,11 @@ use hashbrown::HashMap;
 use prost::Message;
 use skein_base::{
     error::{Error, Result},
-    memory::Reservation,
     stop,
 };
 use skein_proto::otlp::{
     common::v1::{AnyValue, KeyValue, any_value},
-    trace::v1::{ResourceSpans, ScopeSpans, Span},
+    trace::v1::{ResourceSpans, ScopeSpans},
 };
 
 use super::reader::SpanReader;
@@ -25,7 +24,7 @@ use crate::{
     read::{Typed, small_ints},
     schema::SpanSchema,
     shared::SharedSnapshot,
-    weight::{resource_bytes, scope_bytes, span_bytes},
+    weight::{resource_bytes, scope_bytes},
 };
 
 /// A resource or a scope in its stored form.
@@ -98,29 +97,15 @@ impl Places {
     }
 }
 
-/// Grows `memory` to at least `bytes`, in steps, so that it does not grow for each span.
-pub(super) fn reserve(memory: &Reservation, bytes: usize) -> Result<()> {
-    if bytes > memory.bytes() { memory.settle(bytes + bytes / 16) } else { Ok(()) }
-}
-
 /// Groups spans by resource and scope. Both stay in order of their first span.
 #[derive(Debug, Default)]
-pub struct TraceAssembler<'m> {
+pub struct TraceAssembler {
     places: Places,
-    /// The memory of the spans so far.
-    span_bytes: usize,
-    memory: Option<&'m Reservation>,
 }
 
-impl<'m> TraceAssembler<'m> {
-    /// Returns an assembler that grows `memory` as soon as its messages take more. No estimate from
-    /// the columns is safe, because they hold a long text only once, however often it occurs.
-    pub fn within(memory: &'m Reservation) -> Self {
-        Self { memory: Some(memory), ..Self::default() }
-    }
-
+impl TraceAssembler {
     /// Adds `rows` of `batch`. The batch must have all columns of `schema` and contain whole
-    /// traces, since a parent is found by its distance. Errors: `Data`, `Exhausted`.
+    /// traces, since a parent is found by its distance. Errors: `Data`, `Cancelled`.
     pub fn add(
         &mut self,
         batch: &RecordBatch,
@@ -142,10 +127,6 @@ impl<'m> TraceAssembler<'m> {
             let span = reader.span(row)?;
             let resource = (resources, resource_ids.value(row));
             let place = self.places.find(resource, (scopes, scope_ids.value(row)))?;
-            if let Some(memory) = self.memory {
-                self.span_bytes += size_of::<Span>() + span_bytes(&span);
-                reserve(memory, self.places.bytes + self.span_bytes)?;
-            }
             let resource = &mut self.places.frame[place.resource as usize];
             resource.scope_spans[place.scope as usize].spans.push(span);
         }

@@ -11,10 +11,15 @@ use skein_base::{error::Result, memory::Reservation, stop};
 use skein_proto::otlp::trace::v1::{ResourceSpans, ScopeSpans, Span};
 
 use super::{
-    assemble::{Place, Places, reserve},
+    assemble::{Place, Places},
     reader::{SpanBuffer, SpanOutline, SpanReader, set_id},
 };
 use crate::{TraceId, read::small_ints, shared::SharedSnapshot, weight::span_bytes};
+
+/// Grows `memory` to at least `bytes`, in steps, so that it does not grow for each span.
+fn reserve(memory: &Reservation, bytes: usize) -> Result<()> {
+    if bytes > memory.bytes() { memory.settle(bytes + bytes / 16) } else { Ok(()) }
+}
 
 /// One span of a [`TraceSpans`].
 #[derive(Debug, Clone, Copy)]
