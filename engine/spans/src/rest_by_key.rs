@@ -11,8 +11,8 @@ pub mod once;
 use std::{ops::Range, sync::Arc};
 
 use arrow::{
-    array::{Array, ArrayRef, BinaryArray, BinaryBuilder},
-    buffer::{BooleanBuffer, NullBuffer, OffsetBuffer},
+    array::{Array, ArrayRef, BinaryArray, BinaryBuilder, BooleanBufferBuilder},
+    buffer::{NullBuffer, OffsetBuffer},
 };
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -270,15 +270,49 @@ impl RestBuilder {
         if i32::try_from(self.bytes.len()).is_err() {
             return Err(Error::exhausted("the rare attributes of a row group exceed 2 GiB"));
         }
+        let mut valid = BooleanBufferBuilder::new(rows);
+        valid.append_n(rows, false);
+        for &(row, length) in &self.pieces {
+            if row as usize >= rows {
+                return Err(Error::data("a rare attribute lies outside its row group"));
+            }
+            if length > 0 {
+                valid.set_bit(row as usize, true);
+            }
+        }
+        let (offsets, bytes) = if self.pieces.is_sorted_by_key(|piece| piece.0) {
+            self.into_ordered(rows)
+        } else {
+            self.reordered(rows)
+        };
+        let offsets = OffsetBuffer::new(offsets.into());
+        let nulls = NullBuffer::new(valid.finish());
+        Ok(Arc::new(BinaryArray::try_new(offsets, bytes.into(), Some(nulls))?))
+    }
+
+    /// Returns the offsets and the bytes of pieces whose rows ascend, as those of a single key do. Few rows have
+    /// such a key, so the offsets are filled run by run.
+    fn into_ordered(mut self, rows: usize) -> (Vec<i32>, Vec<u8>) {
+        let mut offsets = Vec::with_capacity(rows + 1);
+        let mut end = 0_i32;
+        for &(row, length) in &self.pieces {
+            offsets.resize(row as usize + 1, end);
+            end += length as i32;
+        }
+        offsets.resize(rows + 1, end);
+        self.bytes.shrink_to_fit();
+        (offsets, self.bytes)
+    }
+
+    /// Returns the offsets and the bytes of pieces in any order.
+    fn reordered(&self, rows: usize) -> (Vec<i32>, Vec<u8>) {
         let mut offsets = vec![0_i32; rows + 1];
         for &(row, length) in &self.pieces {
-            let own = offsets[..rows].get_mut(row as usize);
-            *own.ok_or_else(|| Error::data("a rare attribute lies outside its row group"))? +=
-                length as i32;
+            offsets[row as usize] += length as i32;
         }
-        let valid = BooleanBuffer::collect_bool(rows, |row| offsets[row] > 0);
         (1..=rows).for_each(|row| offsets[row] += offsets[row - 1]);
-        let (mut bytes, mut left) = (vec![0; self.bytes.len()], &self.bytes[..]);
+        let mut bytes = vec![0_u8; self.bytes.len()];
+        let mut left = &self.bytes[..];
         // Each offset moves from the end of its row to the start.
         for &(row, length) in self.pieces.iter().rev() {
             let piece;
@@ -286,7 +320,32 @@ impl RestBuilder {
             offsets[row as usize] -= length as i32;
             bytes[offsets[row as usize] as usize..][..piece.len()].copy_from_slice(piece);
         }
-        let offsets = OffsetBuffer::new(offsets.into());
-        Ok(Arc::new(BinaryArray::try_new(offsets, bytes.into(), Some(NullBuffer::new(valid)))?))
+        (offsets, bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use arrow::array::AsArray;
+
+    use super::*;
+
+    fn built(pieces: &[(usize, &str)], rows: usize) -> Result<ArrayRef> {
+        let mut builder = RestBuilder::default();
+        pieces.iter().for_each(|(row, fields)| builder.add_fields(*row, fields.as_bytes()));
+        builder.finish(rows)
+    }
+
+    #[test]
+    fn a_rest_has_the_pieces_of_each_row_in_whatever_order_the_rows_came() {
+        let expected = BinaryArray::from_iter([None, Some("abc"), None, None, Some("d"), None]);
+        let ascending = [(1, "a"), (1, "bc"), (2, ""), (4, "d")];
+        let mixed = [(1, "a"), (4, "d"), (2, ""), (1, "bc")];
+        for pieces in [ascending, mixed] {
+            assert_eq!(built(&pieces, 6).unwrap().as_binary::<i32>(), &expected);
+            assert!(built(&pieces, 4).is_err());
+        }
+        assert_eq!(built(&[], 3).unwrap().null_count(), 3);
     }
 }
