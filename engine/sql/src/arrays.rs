@@ -8,7 +8,7 @@ use arrow::{
         Int64Array, ListBuilder, NullArray, StringArray, StringBuilder, StringViewArray,
         StringViewBuilder, new_null_array,
     },
-    buffer::{NullBuffer, OffsetBuffer},
+    buffer::{BooleanBuffer, NullBuffer, OffsetBuffer},
     compute::{cast, kernels::zip::zip},
     datatypes::{DataType, Field, Int32Type},
 };
@@ -181,33 +181,40 @@ fn of_codes(codes: &Int32Array, count: i32, meaning: impl Fn(i32) -> Static) -> 
 /// once.
 fn by_key(keys: &Int32Array, table: &[Value], kind: SqlType) -> Result<ArrayRef> {
     if !is_text(kind) {
-        let place = |key: Option<i32>| {
-            key.and_then(|key| usize::try_from(key).ok()).filter(|&key| key < table.len())
-        };
         let entries = by_value(&Vector::Values(table.into()), kind);
-        let places = arrow::array::UInt32Array::from_iter(
-            keys.iter().map(|key| place(key).map(|key| key as u32)),
-        );
-        return Ok(arrow::compute::take(&entries, &places, None)?);
+        let places: Vec<i32> = (0..table.len() as i32).collect();
+        return Ok(arrow::compute::take(&entries, &recoded(keys, &places), None)?);
     }
     let (texts, codes) = distinct_texts(table);
-    let found: Vec<i32> = keys
-        .values()
-        .iter()
-        .map(|&key| codes.get(key as usize).copied().unwrap_or(NO_TEXT))
-        .collect();
-    let missing = found
-        .contains(&NO_TEXT)
-        .then(|| found.iter().map(|&code| code != NO_TEXT).collect::<NullBuffer>());
-    let nulls = NullBuffer::union(keys.nulls(), missing.as_ref());
-    dictionary(Int32Array::new(found.into(), nulls), texts)
+    dictionary(recoded(keys, &codes), texts)
 }
 
-/// Marks an entry without a text.
-const NO_TEXT: i32 = -1;
+/// Marks an entry without a value.
+const NO_CODE: i32 = -1;
+
+/// Replaces each key by its entry of `codes`. A key without an entry, or with [`NO_CODE`], becomes null.
+fn recoded(keys: &Int32Array, codes: &[i32]) -> Int32Array {
+    /// If more rows than one in this many have a key, looking up all rows is faster than picking these.
+    const FEW_KEYS_ONE_IN: usize = 8;
+    let code_of = |key: i32| codes.get(key as usize).copied().unwrap_or(NO_CODE);
+    let are_few = keys.len() - keys.null_count() <= keys.len() / FEW_KEYS_ONE_IN;
+    let found: Vec<i32> = match keys.nulls().filter(|_| are_few) {
+        Some(nulls) => {
+            let mut found = vec![0; keys.len()];
+            nulls.valid_indices().for_each(|row| found[row] = code_of(keys.value(row)));
+            found
+        }
+        None => keys.values().iter().map(|&key| code_of(key)).collect(),
+    };
+    let missing = found
+        .contains(&NO_CODE)
+        .then(|| BooleanBuffer::collect_bool(found.len(), |row| found[row] != NO_CODE))
+        .map(NullBuffer::new);
+    Int32Array::new(found.into(), NullBuffer::union(keys.nulls(), missing.as_ref()))
+}
 
 /// Returns the distinct texts of `table`, and for each entry the position of its text, or
-/// [`NO_TEXT`].
+/// [`NO_CODE`].
 fn distinct_texts(table: &[Value]) -> (StringArray, Vec<i32>) {
     let mut texts: Vec<Cow<'_, str>> = Vec::new();
     let mut known: hashbrown::HashMap<Cow<'_, str>, i32> = hashbrown::HashMap::new();
@@ -215,7 +222,7 @@ fn distinct_texts(table: &[Value]) -> (StringArray, Vec<i32>) {
     for value in table {
         let text = match value.single() {
             Value::Nil => {
-                places.push(NO_TEXT);
+                places.push(NO_CODE);
                 continue;
             }
             Value::String(text) => Cow::Borrowed(&**text),
@@ -347,5 +354,23 @@ mod tests {
         check(&[Some(2), None, Some(1)], &[None, None, Some("5")]);
         check(&[Some(7), Some(-1), Some(0)], &[None, None, Some("a")]);
         check(&[], &[]);
+    }
+
+    #[test]
+    fn few_and_many_keys_give_the_same_values() {
+        let table = vec![Value::Int(5), Value::Nil, Value::from("a")];
+        for rows in [5, 100] {
+            let mut keys = vec![Some(2), Some(0), None, Some(1), Some(3)];
+            keys.resize(rows, None);
+            let vector = Vector::Indexed(Int32Array::from(keys), table.clone().into());
+            let mut texts = vec![Some("a"), Some("5")];
+            texts.resize(rows, None);
+            let found = strings(&of_vector(&vector, SqlType::Dictionary).unwrap()).unwrap();
+            assert_eq!(found.iter().collect::<Vec<_>>(), texts);
+            let mut numbers = vec![None, Some(5_i64)];
+            numbers.resize(rows, None);
+            let expected: ArrayRef = Arc::new(Int64Array::from(numbers));
+            assert_eq!(&of_vector(&vector, SqlType::Int).unwrap(), &expected);
+        }
     }
 }
