@@ -4,7 +4,7 @@
 //! batches. Arrow allows this, but some readers refuse it. For example, pandas turns dictionaries
 //! into categories, which must be distinct.
 
-use std::sync::Arc;
+use std::{hash::Hash, sync::Arc};
 
 use arrow::{
     array::{
@@ -86,19 +86,31 @@ fn distinct_column(column: &ArrayRef, known: &mut Option<Known>) -> Result<Array
 /// Returns `values` without repeated values and nulls, and the new position of each old value.
 /// Returns None if there is nothing to remove.
 fn distinct_values(values: &ArrayRef) -> Result<Option<Distinct>, ArrowError> {
+    // Nearly all dictionaries have strings, which can be hashed without a copy.
+    if let Some(texts) = values.as_string_opt::<i32>() {
+        return distinct_by(values, texts.iter());
+    }
     let converter = RowConverter::new(vec![SortField::new(values.data_type().clone())])?;
     let rows = converter.convert_columns(std::slice::from_ref(values))?;
-    let mut places = HashMap::with_capacity(rows.num_rows());
-    let mut first = Vec::new();
-    let place = |(at, row)| {
+    distinct_by(values, rows.iter())
+}
+
+/// Works like [`distinct_values`]. `keys` has an item for each value, and equal items for equal values.
+fn distinct_by<K: Hash + Eq>(
+    values: &ArrayRef,
+    keys: impl Iterator<Item = K>,
+) -> Result<Option<Distinct>, ArrowError> {
+    let mut places: HashMap<K, u32> = HashMap::with_capacity(values.len());
+    let mut first: Vec<u32> = Vec::new();
+    let place = |(at, key): (usize, K)| {
         values.is_valid(at).then(|| {
-            *places.entry(row).or_insert_with(|| {
+            *places.entry(key).or_insert_with(|| {
                 first.push(at as u32);
                 first.len() as u32 - 1
             })
         })
     };
-    let places: UInt32Array = rows.iter().enumerate().map(place).collect();
+    let places: UInt32Array = keys.enumerate().map(place).collect();
     if first.len() == values.len() {
         return Ok(None);
     }
