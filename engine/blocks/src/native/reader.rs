@@ -432,9 +432,15 @@ impl BlockReader {
         let buckets = self.bucket_pages(group, columns).into_iter().map(|(range, size)| {
             (range.end - range.start + size) as usize + 2 * size as usize * chosen / all
         });
+        // A key of events or links is built for all rows, and cut afterwards.
+        let offsets = columns.iter().map(|column| match column {
+            Column::RestOf(_) => chosen,
+            Column::NestedOf(..) => all,
+            _ => 0,
+        });
         leaves.iter().map(|&leaf| bytes(leaf)).chain(bits).chain(buckets).sum::<usize>()
             + starts
-            + columns.iter().filter(|it| is_single_key(it)).count() * all * size_of::<i32>()
+            + offsets.sum::<usize>() * size_of::<i32>()
             + unpacked.unwrap_or(0)
             + self.bytes_for_rest(group, columns, chosen)
     }
