@@ -45,7 +45,7 @@ pub(super) fn usage_tracker(
 ) -> Option<Arc<UsageTracker>> {
     let settings = settings.distributor.usage.cost_attribution;
     let overrides = overrides.clone();
-    let of_tenant = move |tenant: &TenantId| overrides.limits(tenant).cost_attribution;
+    let of_tenant = move |tenant: &TenantId| overrides.cost_attribution(tenant);
     let tracker = || UsageTracker::new(settings, Box::new(of_tenant), Arc::new(SystemClock));
     settings.enabled.then(tracker).map(Arc::new)
 }

@@ -25,7 +25,9 @@ use skein_config::{
     tenants::{TenantFile, TenantLimits, TenantOverrides},
     walk::Warning,
 };
-use skein_generator::{generator::OverridesSource, settings::GeneratorOverrides};
+use skein_generator::{
+    generator::OverridesSource, settings::GeneratorOverrides, usage::CostAttribution,
+};
 use skein_ingest::limits::{IngestionLimits, LimitsSource};
 use skein_intake::rules::Rules;
 use tokio::sync::watch;
@@ -92,9 +94,16 @@ impl Overrides {
     pub fn limits(&self, tenant: &TenantId) -> LimitsSection {
         let mut limits = self.tenants.read().of(tenant).unwrap_or(&self.defaults).clone();
         limits.metrics_generator = self.users.over(tenant, limits.metrics_generator);
-        limits.cost_attribution = self.users.cost_attribution(tenant, limits.cost_attribution);
+        limits.cost_attribution = self.cost_attribution(tenant);
         limits.ingestion.rules = self.rules(tenant);
         limits
+    }
+
+    /// Returns the cost attribution of `tenant`. Each push asks, so the other limits are not copied.
+    pub fn cost_attribution(&self, tenant: &TenantId) -> Arc<CostAttribution> {
+        let tenants = self.tenants.read().clone();
+        let configured = &tenants.of(tenant).unwrap_or(&self.defaults).cost_attribution;
+        self.users.cost_attribution(tenant, configured.clone())
     }
 
     /// From now on, divides the ingestion rate of each tenant by the number of distributors, if
