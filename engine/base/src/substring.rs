@@ -3,7 +3,10 @@
 //! The search is an unanchored regular expression. For such an expression the library skips through
 //! the input with SIMD instructions, while `^.*text.*$` makes it step through every byte.
 
-use std::ops::Range;
+use std::{
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use regex::bytes::Regex;
 
@@ -17,6 +20,9 @@ const CHARACTER_BYTES_MAX: usize = 4;
 /// The longest escape of a character: two surrogates of the form `\uXXXX`.
 const ESCAPE_BYTES_MAX: usize = 2 * (BACKSLASHES_MAX + "uXXXX".len());
 
+/// The halves of a text with longer occurrences are not searched for.
+pub const HALVED_MATCH_BYTES_MAX: usize = 4 << 10;
+
 /// The estimated memory of a compiled text: a fixed part, and a part per byte of its pattern.
 const MEMORY_BYTES_MIN: usize = 64 << 10;
 const MEMORY_BYTES_PER_BYTE: usize = 256;
@@ -27,32 +33,51 @@ const MEMORY_BYTES_PER_BYTE: usize = 256;
 pub struct Substring {
     regex: Regex,
     match_bytes_max: usize,
+    halves: Option<Arc<Halves>>,
+}
+
+/// Matches either half of a text. Few searches need it, so it is compiled on first use.
+#[derive(Debug)]
+struct Halves {
+    pattern: String,
+    regex: OnceLock<Option<Regex>>,
 }
 
 impl Substring {
     /// Compiles `text`. Errors: `Invalid` if it is too long.
     pub fn new(text: &str) -> Result<Self> {
-        Self::compile(&regex::escape(text), text.chars().count() * CHARACTER_BYTES_MAX)
+        Self::compile(text, regex::escape, text.chars().count() * CHARACTER_BYTES_MAX)
     }
 
     /// Works like [`new`](Self::new), but finds `text` only in its own case. That is faster, and so is
     /// compiling it. Errors: `Invalid` if it is too long.
     pub fn exact(text: &str) -> Result<Self> {
-        Self::compile(&format!("(?-i){}", regex::escape(text)), text.len())
+        Self::compile(text, |text| format!("(?-i){}", regex::escape(text)), text.len())
     }
 
     /// Works like [`new`](Self::new), but also finds `text` where JSON has escaped any of its
     /// characters other than ASCII letters, digits and spaces. Errors: `Invalid` if it is too long.
     pub fn with_json_escapes(text: &str) -> Result<Self> {
-        let pattern: String = text.chars().map(spellings).collect();
+        let pattern_of = |text: &str| text.chars().map(spellings).collect::<String>();
         let bytes_max =
             |it: char| if is_never_escaped(it) { CHARACTER_BYTES_MAX } else { ESCAPE_BYTES_MAX };
-        Self::compile(&pattern, text.chars().map(bytes_max).sum())
+        Self::compile(text, pattern_of, text.chars().map(bytes_max).sum())
     }
 
-    fn compile(pattern: &str, match_bytes_max: usize) -> Result<Self> {
-        pattern::check_length(pattern)?;
-        Ok(Self { regex: pattern::compile_stored(&format!("(?i){pattern}"))?, match_bytes_max })
+    fn compile(
+        text: &str,
+        pattern_of: impl Fn(&str) -> String,
+        match_bytes_max: usize,
+    ) -> Result<Self> {
+        let whole = pattern_of(text);
+        pattern::check_length(&whole)?;
+        let regex = pattern::compile_stored(&format!("(?i){whole}"))?;
+        let halves = (match_bytes_max <= HALVED_MATCH_BYTES_MAX).then(|| {
+            let (first, second) = text.split_at(text.floor_char_boundary(text.len() / 2));
+            let pattern = format!("(?i)(?:{})|(?:{})", pattern_of(first), pattern_of(second));
+            Arc::new(Halves { pattern, regex: OnceLock::new() })
+        });
+        Ok(Self { regex, match_bytes_max, halves })
     }
 
     /// Returns true if `bytes` contain the text.
@@ -64,6 +89,21 @@ impl Substring {
     /// Returns the first occurrence of the text. In valid UTF-8, it has only whole characters.
     pub fn find(&self, bytes: &[u8]) -> Option<Range<usize>> {
         self.regex.find(bytes).map(|found| found.range())
+    }
+
+    /// Returns the first position at which a half of the text may begin. Wherever an occurrence is cut in two,
+    /// one of the pieces has a whole half. Beyond [`HALVED_MATCH_BYTES_MAX`], any position may begin one.
+    pub fn find_half(&self, bytes: &[u8]) -> Option<usize> {
+        let Some(halves) = &self.halves else { return Some(0) };
+        match halves.regex.get_or_init(|| pattern::compile_stored(&halves.pattern).ok()) {
+            Some(regex) => regex.find(bytes).map(|found| found.start()),
+            None => Some(0),
+        }
+    }
+
+    /// Returns the regular expression. Texts with the same one have the same occurrences.
+    pub fn pattern(&self) -> &str {
+        self.regex.as_str()
     }
 
     /// Returns a length that no occurrence exceeds.
@@ -138,6 +178,15 @@ mod tests {
         let text = Substring::exact("a.B(ä").unwrap();
         assert_eq!(text.find("A.b(Ä a.B(ä".as_bytes()), Some(7..13));
         assert_eq!(text.match_bytes_max(), 6);
+    }
+
+    #[test]
+    fn a_half_follows_the_rules_of_its_text() {
+        assert_eq!(Substring::new("abcdef").unwrap().find_half(b"bcd DEF abc"), Some(4));
+        assert_eq!(Substring::exact("abcdef").unwrap().find_half(b"ABC DEF def"), Some(8));
+        assert_eq!(Substring::new("abcdef").unwrap().find_half(b"bcde"), None);
+        let escaped = Substring::with_json_escapes("abcd/f").unwrap();
+        assert_eq!(escaped.find_half(br"c D\/f"), Some(2));
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! A cache for columns that take long to read: those of Tempo blocks. It also has the decompressed
-//! pages of the heaps of native blocks.
+//! pages of the heaps of native blocks, and the results of searching them.
 
 use std::sync::{
     Arc,
@@ -7,28 +7,54 @@ use std::sync::{
 };
 
 use arrow::array::ArrayRef;
-use moka::sync::Cache;
+use moka::{policy::EvictionPolicy, sync::Cache};
 use skein_base::{
     cache::{CacheUsage, CountedCache},
     memory::array_bytes,
 };
-use skein_spans::schema::{Column, EventColumn};
+use skein_spans::{
+    heap::Candidates,
+    schema::{Column, EventColumn},
+};
 
 /// The key of a cached column: the number of its open block, its row group,
 /// and the column. For the events column, the last part lists the columns
 /// that it includes. For other columns it is empty.
 pub type ColumnKey = (u64, usize, Column, Vec<EventColumn>);
 
+/// The key of a searched page: the number of its open block, its own number, and the pattern.
+pub(crate) type SearchKey = (u64, usize, String);
+
+/// The results of searches get one part in this many. They are kept apart, because a scan would evict them with
+/// its pages, which are a thousand times as large.
+const SEARCHES_DIVISOR: u64 = 16;
+
+/// The estimated memory of such a result besides its pattern and its lists.
+const SEARCH_ENTRY_BYTES: usize = 320;
+
 /// A cache for decoded columns. Clones share it.
 #[derive(Debug, Clone)]
-pub struct ColumnCache(Arc<CountedCache<ColumnKey, ArrayRef>>);
+pub struct ColumnCache {
+    columns: Arc<CountedCache<ColumnKey, ArrayRef>>,
+    searches: Arc<CountedCache<SearchKey, Arc<Candidates>>>,
+}
 
 impl ColumnCache {
     /// Returns an empty cache that takes at most `bytes_max`.
     pub fn new(bytes_max: u64) -> Self {
+        let searches_bytes = bytes_max / SEARCHES_DIVISOR;
         let bytes =
             |_: &ColumnKey, array: &ArrayRef| u32::try_from(array_bytes(array)).unwrap_or(u32::MAX);
-        Self(Arc::new(CountedCache::new(Cache::builder().weigher(bytes).max_capacity(bytes_max))))
+        let columns = Cache::builder().weigher(bytes).max_capacity(bytes_max - searches_bytes);
+        let search_bytes = |key: &SearchKey, found: &Arc<Candidates>| {
+            u32::try_from(SEARCH_ENTRY_BYTES + key.2.len() + found.memory_bytes())
+                .unwrap_or(u32::MAX)
+        };
+        let searches = Cache::builder().weigher(search_bytes).max_capacity(searches_bytes);
+        Self {
+            columns: Arc::new(CountedCache::new(columns)),
+            searches: Arc::new(CountedCache::new(searches.eviction_policy(EvictionPolicy::lru()))),
+        }
     }
 
     /// Returns an unused number for a new source. The keys of its columns begin with this number.
@@ -39,27 +65,45 @@ impl ColumnCache {
 
     /// Returns a column, if it is in the cache. Counts a hit or a miss.
     pub fn get(&self, key: &ColumnKey) -> Option<ArrayRef> {
-        self.0.look_up(key)
+        self.columns.look_up(key)
     }
 
     /// Returns true if a column is in the cache.
     pub fn contains_key(&self, key: &ColumnKey) -> bool {
-        self.0.contains_key(key)
+        self.columns.contains_key(key)
     }
 
     /// Keeps a column until others need the room.
     pub fn insert(&self, key: ColumnKey, column: ArrayRef) {
-        self.0.insert(key, column);
+        self.columns.insert(key, column);
     }
 
-    /// Drops all columns.
+    /// Returns the result of searching a page, if it is in the cache.
+    pub(crate) fn candidates(&self, key: &SearchKey) -> Option<Arc<Candidates>> {
+        self.searches.get(key)
+    }
+
+    /// Keeps the result of searching a page until others need the room.
+    pub(crate) fn insert_candidates(&self, key: SearchKey, candidates: Arc<Candidates>) {
+        self.searches.insert(key, candidates);
+    }
+
+    /// Drops all entries.
     pub fn clear(&self) {
-        self.0.invalidate_all();
-        self.0.run_pending_tasks();
+        self.columns.invalidate_all();
+        self.columns.run_pending_tasks();
+        self.searches.invalidate_all();
+        self.searches.run_pending_tasks();
     }
 
     /// Returns the counters and the size.
     pub fn usage(&self) -> CacheUsage {
-        self.0.usage()
+        let columns = self.columns.usage();
+        let searches = self.searches.usage();
+        CacheUsage {
+            bytes: columns.bytes + searches.bytes,
+            bytes_max: columns.bytes_max.zip(searches.bytes_max).map(|(one, other)| one + other),
+            ..columns
+        }
     }
 }

@@ -144,22 +144,28 @@ pub(super) fn items_of(array: &ArrayRef) -> Option<(&ListArray, &StructArray)> {
 /// Returns the ranges of the heap that the references in `batch` need. They ascend and do not touch.
 pub fn ranges_in(batch: &RecordBatch) -> Vec<Range<u64>> {
     let mut ranges = Vec::new();
+    // A conversation's next value begins with the same ranges, which need not be sorted again.
+    let mut previous: Vec<Range<u64>> = Vec::new();
+    visit_entries(batch, |form, entry| {
+        for (at, range) in form.references(entry).flat_map(Reference::ranges).enumerate() {
+            if previous.get(at) != Some(&range) {
+                previous.truncate(at);
+                previous.push(range.clone());
+                ranges.push(range);
+            }
+        }
+    });
+    merged(ranges)
+}
+
+/// Passes the entries of `batch` that may have references to `visit`, those of a dictionary only once.
+pub(super) fn visit_entries(batch: &RecordBatch, mut visit: impl FnMut(Form, &[u8])) {
     let mut add = |form: Option<Form>, array: &ArrayRef| {
         let Some((form, entries)) = form.zip(Entries::of(array)) else { return };
         if !entries.may_have_references() {
             return;
         }
-        // A conversation's next value begins with the same ranges, which need not be sorted again.
-        let mut previous: Vec<Range<u64>> = Vec::new();
-        let mut add_entry = |entry: &[u8]| {
-            for (at, range) in form.references(entry).flat_map(Reference::ranges).enumerate() {
-                if previous.get(at) != Some(&range) {
-                    previous.truncate(at);
-                    previous.push(range.clone());
-                    ranges.push(range);
-                }
-            }
-        };
+        let mut add_entry = |entry: &[u8]| visit(form, entry);
         match entries {
             Entries::Dictionary(keys, values) => {
                 let used = UsedKeys::of(keys, values.len()).old_keys;
@@ -177,7 +183,6 @@ pub fn ranges_in(batch: &RecordBatch) -> Vec<Range<u64>> {
             add(Form::of(field, true), array);
         }
     }
-    merged(ranges)
 }
 
 /// Returns `array`, the column `field` of the span table, with its references replaced. The rows of a

@@ -21,8 +21,10 @@
 //! | `encoded` | finds the values in encoded attributes |
 //! | `arrays` | finds and replaces the references in Arrow arrays |
 //! | `search` | finds the rows with a substring, without expanding their values |
+//! | `candidates` | narrows such a search to a few pages of a block |
 
 mod arrays;
+mod candidates;
 mod deduplicator;
 mod encoded;
 mod reference;
@@ -39,6 +41,7 @@ pub(crate) use self::encoded::is_referenced_value;
 use self::reference::may_have_reference;
 pub use self::{
     arrays::{MOVED_STRING_BYTES_MIN, Replacer, ranges_in, replace_references},
+    candidates::Candidates,
     deduplicator::{Deduplicator, belongs_in_heap},
     encoded::AttributeFields,
     reference::{Reference, ReferenceWriter, merged},

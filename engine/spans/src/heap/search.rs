@@ -24,7 +24,8 @@ const WINDOW_BYTES: u64 = 16 << 10;
 
 impl Heap {
     /// Returns at least the rows of `batch` in which an attribute or the status message has `substring`.
-    /// `batch` has references, and `ranges` are [its ranges](super::ranges_in). Errors: `Data`.
+    /// `batch` has references, and `ranges` are [its ranges](super::ranges_in), or
+    /// [those that are left to search](super::Candidates::ranges_to_search). Errors: `Data`.
     pub fn rows_with(
         &self,
         substring: &Substring,
@@ -53,6 +54,8 @@ impl Heap {
 struct Search<'a> {
     heap: &'a Heap,
     substring: &'a Substring,
+    /// The bytes that are searched. No match has a byte outside them.
+    ranges: &'a [Range<u64>],
     /// The length of the longest match.
     reach: u64,
     /// The windows in which a match may begin, ascending.
@@ -64,11 +67,12 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Searches `ranges` of the heap.
-    fn new(heap: &'a Heap, substring: &'a Substring, ranges: &[Range<u64>]) -> Result<Self> {
+    fn new(heap: &'a Heap, substring: &'a Substring, ranges: &'a [Range<u64>]) -> Result<Self> {
         let reach = substring.match_bytes_max() as u64;
         let mut search = Self {
             heap,
             substring,
+            ranges,
             reach,
             hits: Vec::new(),
             seams: HashMap::new(),
@@ -132,8 +136,7 @@ impl<'a> Search<'a> {
         let mut ranges = reference.ranges().peekable();
         let mut is_first = true;
         while let Some(range) = ranges.next() {
-            let later_hits = &self.hits[self.hits.partition_point(|hit| hit.end <= range.start)..];
-            if later_hits.first().is_some_and(|hit| hit.start < range.end) {
+            if overlaps(&self.hits, &range) {
                 return Ok(true);
             }
             let Some(next) = ranges.peek() else { break };
@@ -142,9 +145,7 @@ impl<'a> Search<'a> {
                 return Ok(true);
             }
             is_first = false;
-            let before = range.end.saturating_sub(self.reach).max(range.start)..range.end;
-            let after = next.start..next.end.min(next.start.saturating_add(self.reach));
-            if self.is_in_seam([before, after])? {
+            if self.is_in_seam(seam_between(&range, next, self.reach))? {
                 return Ok(true);
             }
         }
@@ -155,8 +156,32 @@ impl<'a> Search<'a> {
         if let Some(&known) = self.seams.get(&seam) {
             return Ok(known);
         }
-        let has_match = self.is_in_concatenation(&seam)?;
+        let is_searched = seam.iter().all(|side| contains(self.ranges, side));
+        let has_match = is_searched && self.is_in_concatenation(&seam)?;
         self.seams.insert(seam, has_match);
         Ok(has_match)
     }
+}
+
+/// Returns the last bytes of `range` and the first bytes of `next`, at most `reach` of each.
+pub(super) fn seam_between(range: &Range<u64>, next: &Range<u64>, reach: u64) -> [Range<u64>; 2] {
+    let before = range.end.saturating_sub(reach).max(range.start)..range.end;
+    let after = next.start..next.end.min(next.start.saturating_add(reach));
+    [before, after]
+}
+
+/// Returns the ranges of `sorted` that end after `position`. They must ascend and not overlap.
+pub(super) fn ending_after(sorted: &[Range<u64>], position: u64) -> &[Range<u64>] {
+    &sorted[sorted.partition_point(|range| range.end <= position)..]
+}
+
+/// Returns true if one of the `sorted` ranges has a byte of `range`.
+pub(super) fn overlaps(sorted: &[Range<u64>], range: &Range<u64>) -> bool {
+    ending_after(sorted, range.start).first().is_some_and(|found| found.start < range.end)
+}
+
+/// Returns true if one of the `sorted` ranges has all bytes of `range`.
+fn contains(sorted: &[Range<u64>], range: &Range<u64>) -> bool {
+    let first = ending_after(sorted, range.start).first();
+    first.is_some_and(|found| found.start <= range.start && range.end <= found.end)
 }

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+use std::sync::Arc;
+
+use arrow::array::StringArray;
 use prost::Message;
 use skein_base::substring::Substring;
 use skein_testkit::random::{Random, seed};
@@ -168,5 +171,51 @@ fn a_substring_is_found_across_each_seam() {
         for (row, text) in texts.iter().enumerate() {
             assert!(found.value(row) || !text.contains(phrase), "{phrase:?} in row {row}");
         }
+    }
+}
+
+#[test]
+fn candidates_keep_each_match_across_seams_and_pages() {
+    const PAGE_BYTES: usize = 8 << 10;
+    let mut random = Random::new(seed("candidates_keep_each_match_across_seams_and_pages"));
+    let text: String = (0..PAGE_BYTES / 4).map(|_| format!("{:016x}", random.bits())).collect();
+    let mut heap = Heap::default();
+    heap.push(0, Buffer::from_vec(text.clone().into_bytes()));
+    // The first range of a value ends shortly before or after the end of a page.
+    for end in (PAGE_BYTES - 30..PAGE_BYTES + 30).step_by(5) {
+        let next = 2 * PAGE_BYTES + 1_000 + random.index(1_000);
+        let mut stored = Vec::new();
+        let mut writer = ReferenceWriter::new(&mut stored);
+        writer.push(100..end as u64);
+        writer.push(next as u64..next as u64 + 500);
+        writer.finish();
+        let column: ArrayRef =
+            Arc::new(StringArray::from(vec![String::from_utf8(stored).unwrap()]));
+        let batch = RecordBatch::try_from_iter([("span.text", column)]).unwrap();
+        let ranges = ranges_in(&batch);
+        let left_for = |substring: &Substring| {
+            let mut pages = Vec::new();
+            for (number, page) in text.as_bytes().chunks(PAGE_BYTES).enumerate() {
+                let offset = (number * PAGE_BYTES) as u64;
+                pages.push(Arc::new(Candidates::in_page(substring, offset, page)));
+            }
+            Candidates::union(&pages).ranges_to_search(
+                substring,
+                &batch,
+                &ranges,
+                PAGE_BYTES as u64,
+            )
+        };
+
+        let value = [&text[100..end], &text[next..next + 500]].concat();
+        let seam = end - 100;
+        for start in (seam - 50..seam + 2).step_by(3) {
+            let substring = Substring::exact(&value[start..start + 20]).unwrap();
+            let found = heap.rows_with(&substring, &batch, &left_for(&substring)).unwrap();
+            assert!(found.value(0), "a range ends at {end}, and the phrase begins at {start}");
+        }
+        let absent = Substring::exact("no such phrase").unwrap();
+        let is_cut = (PAGE_BYTES + 1..PAGE_BYTES + absent.match_bytes_max()).contains(&end);
+        assert_eq!(left_for(&absent).is_empty(), !is_cut, "a range ends at {end}");
     }
 }

@@ -7,7 +7,7 @@
 //! | `live_spans` | live spans in block order | `memory_source_bytes` |
 //! | `block_parts` | which parts of split traces have duplicates | a third of `memory_source_bytes` |
 //! | `merged_traces` | merged traces | another third |
-//! | `columns` | decoded columns of Tempo blocks | another third |
+//! | `columns` | decoded columns of Tempo blocks; heap pages, and the results of searching them | another third |
 //! | `scattered_traces` | which traces lie in several blocks | `split_cache_bytes` |
 //! | `settled_copies` | which unindexed traces have spans in indexed blocks | `split_cache_bytes` |
 //! | `periods` | sections of index segments | that of the catalog |

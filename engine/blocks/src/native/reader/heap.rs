@@ -1,7 +1,7 @@
 //! Reads the [heap](skein_spans::heap) of a block: to expand the references in a batch, or to search them.
 //!
 //! Row groups and columns share pages, and a large trace is read a few spans at a time. So the decompressed
-//! pages are cached.
+//! pages are cached, and so are the [`Candidates`] that a search has found in them.
 
 use std::{ops::Range, sync::Arc};
 
@@ -13,10 +13,10 @@ use arrow::{
 };
 use skein_base::{
     error::{Error, Result},
-    substring::Substring,
+    substring::{HALVED_MATCH_BYTES_MAX, Substring},
 };
 use skein_spans::{
-    heap::{Heap, ranges_in},
+    heap::{Candidates, Heap, ranges_in},
     schema::{Column, EventColumn},
 };
 
@@ -28,6 +28,8 @@ use crate::{
         pages::decompressed,
     },
 };
+
+const _: () = assert!((HALVED_MATCH_BYTES_MAX as u64) < PAGE_BYTES);
 
 impl BlockReader {
     /// Lets the block keep pages of its heap in `cache`.
@@ -117,8 +119,8 @@ impl BlockReader {
     }
 
     /// Returns at least the rows in which an attribute or the status message among `columns` has `substring`,
-    /// and the number of bytes fetched. Cost: two requests; no value is expanded, and each byte of the heap is
-    /// searched at most once. Errors: `Data`, or those of the store.
+    /// and the number of bytes fetched. Cost: up to three requests. No value is expanded, and all row groups share
+    /// the search of a page. Errors: `Data`, or those of the store.
     pub async fn rows_that_may_have(
         &self,
         group: usize,
@@ -128,10 +130,39 @@ impl BlockReader {
     ) -> Result<(BooleanBuffer, u64)> {
         let (batch, bytes) =
             self.read_unexpanded(group, (columns, events), Rows::All, held).await?;
-        let ranges = ranges_in(&batch);
+        let (ranges, searched) = self.ranges_to_search(&batch, substring).await?;
         let (heap, fetched) = self.read_heap(&ranges).await?;
         let rows = heap.rows_with(substring, &batch, &ranges);
-        Ok((rows.map_err(|error| error.context(self.reading()))?, bytes + fetched))
+        Ok((rows.map_err(|error| error.context(self.reading()))?, bytes + searched + fetched))
+    }
+
+    /// Returns the ranges of the heap that may have bytes of a match in `batch`, and the number of bytes fetched.
+    async fn ranges_to_search(
+        &self,
+        batch: &RecordBatch,
+        substring: &Substring,
+    ) -> Result<(Vec<Range<u64>>, u64)> {
+        let ranges = ranges_in(batch);
+        // Without a cache, no other row group would gain from a search of whole pages.
+        let Some((cache, block)) = &self.pages else { return Ok((ranges, 0)) };
+        let key_of = |number: usize| (*block, number, substring.pattern().to_owned());
+        let mut found: Vec<Arc<Candidates>> = Vec::new();
+        let mut unsearched = Vec::new();
+        for number in pages_of(&self.parts_by_page(&ranges)?) {
+            match cache.candidates(&key_of(number)) {
+                Some(candidates) => found.push(candidates),
+                None => unsearched.push(number),
+            }
+        }
+        let search = |number: usize, page: Buffer| {
+            let offset = number as u64 * PAGE_BYTES;
+            let candidates = Arc::new(Candidates::in_page(substring, offset, page.as_slice()));
+            cache.insert_candidates(key_of(number), candidates.clone());
+            found.push(candidates);
+        };
+        let fetched = self.visit_pages(unsearched, search).await?;
+        let candidates = Candidates::union(&found);
+        Ok((candidates.ranges_to_search(substring, batch, &ranges, PAGE_BYTES), fetched))
     }
 
     /// Estimates the memory that [`rows_that_may_have`](Self::rows_that_may_have) takes.
@@ -142,30 +173,60 @@ impl BlockReader {
 
     /// Reads `ranges` of the heap, which ascend and do not touch. Also returns the number of bytes fetched.
     async fn read_heap(&self, ranges: &[Range<u64>]) -> Result<(Heap, u64)> {
-        let index = &self.index.heap;
-        if ranges.last().is_some_and(|range| range.end > index.bytes) {
-            return Err(self.undecodable(Error::data("a large value lies outside the heap")));
-        }
-        let parts = parts_by_page(ranges);
+        let parts = self.parts_by_page(ranges)?;
         let mut found: Vec<(u64, Buffer)> = Vec::with_capacity(parts.len());
-        let mut missing = Vec::new();
-        for parts in parts.chunk_by(|one, next| one.0 == next.0) {
-            match self.cached_page(parts[0].0) {
-                Some(page) => found.extend(cut(&page, parts)),
-                None => missing.push(parts),
-            }
-        }
-        let places: Vec<Range<u64>> = missing.iter().map(|it| index.place_of(it[0].0)).collect();
-        if !places.is_empty() {
-            let fetched = self.file.ranges(&places).await.map_err(|e| e.context(self.reading()))?;
-            for (parts, compressed) in missing.into_iter().zip(fetched) {
-                found.extend(cut(&self.unpack_page(parts[0].0, &compressed)?, parts));
-            }
-        }
+        let keep = |number: usize, page: Buffer| {
+            let first = parts.partition_point(|part| part.0 < number);
+            let end = parts.partition_point(|part| part.0 <= number);
+            found.extend(cut(&page, &parts[first..end]));
+        };
+        let fetched = self.visit_pages(pages_of(&parts), keep).await?;
         found.sort_unstable_by_key(|part| part.0);
         let mut heap = Heap::default();
         found.into_iter().for_each(|(offset, bytes)| heap.push(offset, bytes));
-        Ok((heap, places.iter().map(|place| place.end - place.start).sum()))
+        Ok((heap, fetched))
+    }
+
+    /// Divides ascending `ranges` where pages end. Returns each part with the number of its page. Errors: `Data`.
+    fn parts_by_page(&self, ranges: &[Range<u64>]) -> Result<Vec<(usize, Range<u64>)>> {
+        if ranges.last().is_some_and(|range| range.end > self.index.heap.bytes) {
+            return Err(self.undecodable(Error::data("a large value lies outside the heap")));
+        }
+        let mut parts = Vec::with_capacity(ranges.len());
+        for mut range in ranges.iter().cloned() {
+            while !range.is_empty() {
+                let page = range.start / PAGE_BYTES;
+                let end = range.end.min((page + 1) * PAGE_BYTES);
+                parts.push((page as usize, range.start..end));
+                range.start = end;
+            }
+        }
+        Ok(parts)
+    }
+
+    /// Passes each of the pages `numbers` to `visit`, the cached ones first. Returns the number of bytes fetched.
+    async fn visit_pages(
+        &self,
+        numbers: Vec<usize>,
+        mut visit: impl FnMut(usize, Buffer) + Send,
+    ) -> Result<u64> {
+        let mut missing = Vec::new();
+        let mut places = Vec::new();
+        for number in numbers {
+            if let Some(page) = self.cached_page(number) {
+                visit(number, page);
+            } else {
+                missing.push(number);
+                places.push(self.index.heap.place_of(number));
+            }
+        }
+        if !places.is_empty() {
+            let fetched = self.file.ranges(&places).await.map_err(|e| e.context(self.reading()))?;
+            for (number, compressed) in missing.into_iter().zip(fetched) {
+                visit(number, self.unpack_page(number, &compressed)?);
+            }
+        }
+        Ok(places.iter().map(|place| place.end - place.start).sum())
     }
 
     fn cached_page(&self, number: usize) -> Option<Buffer> {
@@ -198,18 +259,9 @@ fn page_key(block: u64, number: usize) -> ColumnKey {
     (block, number, Column::Rest, Vec::new())
 }
 
-/// Divides `ranges` where pages end. Returns each part with the number of its page.
-fn parts_by_page(ranges: &[Range<u64>]) -> Vec<(usize, Range<u64>)> {
-    let mut parts = Vec::with_capacity(ranges.len());
-    for mut range in ranges.iter().cloned() {
-        while !range.is_empty() {
-            let page = range.start / PAGE_BYTES;
-            let end = range.end.min((page + 1) * PAGE_BYTES);
-            parts.push((page as usize, range.start..end));
-            range.start = end;
-        }
-    }
-    parts
+/// Returns the numbers of the pages that have the ascending `parts`.
+fn pages_of(parts: &[(usize, Range<u64>)]) -> Vec<usize> {
+    parts.chunk_by(|one, next| one.0 == next.0).map(|parts| parts[0].0).collect()
 }
 
 /// Returns `parts` of a page, each with its offset. Less than the whole page is copied, so that a read holds

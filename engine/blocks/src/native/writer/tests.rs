@@ -3,7 +3,7 @@
 use arrow::{array::Int64Array, buffer::BooleanBuffer, record_batch::RecordBatch};
 use object_store::memory::InMemory;
 use prost::Message;
-use skein_base::tenant::TenantId;
+use skein_base::{substring::Substring, tenant::TenantId};
 use skein_spans::{
     BlockId,
     builder::{SpanBuilder, SpanFields},
@@ -17,9 +17,12 @@ use skein_spans::{
 use skein_testkit::random::{Random, seed};
 
 use super::*;
-use crate::native::{
-    put::put_block,
-    reader::{BlockReader, HeldChunks, Rows},
+use crate::{
+    column_cache::ColumnCache,
+    native::{
+        put::put_block,
+        reader::{BlockReader, HeldChunks, Rows},
+    },
 };
 
 /// Adds a trace of one span that has `text` in every place for texts. Traces with higher numbers
@@ -320,5 +323,37 @@ async fn small_strings_among_repeated_large_ones_are_stored_once() {
         for (row, message) in messages.iter().rev().enumerate() {
             assert_eq!(answers.get(row), Some(message.as_str()), "row {row}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_page_is_searched_once_even_if_it_does_not_stay_in_the_cache() {
+    let mut random = Random::new(seed("a_page_is_searched_once"));
+    let messages: Vec<String> = (0..400).map(|_| random_text(&mut random, 100)).collect();
+    let cache = ColumnCache::new(64 << 10);
+    let block = opened(conversation(&mut random, &messages, 40)).await.keeping_pages(&cache);
+    let (at, _) = block.schema().attribute_columns("answer").next().unwrap();
+    let columns = [Column::Attribute(at)];
+    let held = HeldChunks::default();
+    let search = async |text: &str| {
+        let substring = Substring::new(text).unwrap();
+        let found = block.rows_that_may_have(0, (&columns, &[]), &substring, &held).await.unwrap();
+        // This evicts the pages, which are larger than the cache.
+        assert!(cache.usage().bytes <= 64 << 10);
+        found
+    };
+    let (rows, first_bytes) = search("no such phrase").await;
+    assert_eq!(rows.count_set_bits(), 0);
+    let (rows, second_bytes) = search("no such phrase").await;
+    assert_eq!(rows.count_set_bits(), 0);
+    assert!(second_bytes < first_bytes / 10, "{second_bytes} of {first_bytes}");
+    for row in [0, 163, 399] {
+        let (rows, _) = search(&messages[399 - row][1_000..1_400]).await;
+        assert!(rows.value(row), "row {row}");
+    }
+    // The halves of this text are too frequent to be listed.
+    let (rows, _) = search("0a1b").await;
+    for (row, message) in messages.iter().rev().enumerate() {
+        assert!(rows.value(row) || !message.contains("0a1b"), "row {row}");
     }
 }
