@@ -257,7 +257,7 @@ pub async fn blocks_with_traces(
 ) -> Result<Vec<BlockId>> {
     let deletions = Deletions::of(std::slice::from_ref(deletion), survey)?;
     let (segments, hashes) = (catalog.segments(store), deletions.hashes());
-    let reads = Arc::new(BlockReads::new(store.clone(), catalog.clone(), 0));
+    let reads = Arc::new(BlockReads::new(store.clone(), catalog.clone(), 0, 0));
     let mut asking = Vec::new();
     for segment in manifest.segments.iter().filter(|segment| segment.totals.blocks > 0) {
         let hits = holders_of_hashes(&segments, tenant, std::slice::from_ref(segment), &hashes);

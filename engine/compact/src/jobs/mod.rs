@@ -354,7 +354,8 @@ impl JobRunner {
     /// Returns the access of one job to blocks.
     fn block_reads(&self) -> Arc<BlockReads> {
         let room_bytes = self.limits.job_bytes() / 10;
-        Arc::new(BlockReads::new(self.store.clone(), self.catalog.clone(), room_bytes))
+        let page_bytes = self.limits.job_bytes() / 8;
+        Arc::new(BlockReads::new(self.store.clone(), self.catalog.clone(), room_bytes, page_bytes))
     }
 
     pub(crate) fn segments(&self) -> Arc<IndexSegments> {

@@ -14,7 +14,7 @@ use skein_base::{
     stop::spawned,
     tenant::TenantId,
 };
-use skein_blocks::{native::writer::rows_of, open_block::OpenBlock};
+use skein_blocks::{column_cache::ColumnCache, native::writer::rows_of, open_block::OpenBlock};
 use skein_catalog::{
     Attempt, BlockMeta, Catalog,
     meta::{DATA_NAME, INDEX_NAME},
@@ -32,6 +32,8 @@ pub(super) const OPENS_AT_ONCE: usize = 8;
 pub(super) struct BlockReads {
     store: Arc<dyn ObjectStore>,
     catalog: Arc<Catalog>,
+    /// The row groups of a block share the pages of its heap, and would each decompress them again.
+    pages: ColumnCache,
     state: Mutex<State>,
 }
 
@@ -55,9 +57,15 @@ pub(super) struct GroupRows {
 }
 
 impl BlockReads {
-    /// `room_bytes` is the memory for open blocks that are no inputs.
-    pub(super) fn new(store: Arc<dyn ObjectStore>, catalog: Arc<Catalog>, room_bytes: u64) -> Self {
-        Self { store, catalog, state: State { room_bytes, ..State::default() }.into() }
+    /// `room_bytes` is the memory for open blocks that are no inputs, and `page_bytes` that for heap pages.
+    pub(super) fn new(
+        store: Arc<dyn ObjectStore>,
+        catalog: Arc<Catalog>,
+        room_bytes: u64,
+        page_bytes: u64,
+    ) -> Self {
+        let pages = ColumnCache::new(page_bytes);
+        Self { store, catalog, pages, state: State { room_bytes, ..State::default() }.into() }
     }
 
     /// Opens an input, whose memory the caller has planned for. Errors: see [`Self::open`].
@@ -75,7 +83,10 @@ impl BlockReads {
             return Ok(source.clone());
         }
         let opened = spawned(OpenBlock::open(self.store.clone(), meta.clone())).await;
-        let block = self.checked(&meta, opened.and_then(agreeing_with_meta)).await?;
+        let block = match self.checked(&meta, opened.and_then(agreeing_with_meta)).await? {
+            OpenBlock::Native(block) => OpenBlock::Native(block.keeping_pages(&self.pages)),
+            tempo @ OpenBlock::Tempo(_) => tempo,
+        };
         let bytes = if is_input { 0 } else { block.memory_bytes() as u64 };
         let source: SourceRef = Arc::new(block);
         let mut state = self.state.lock();
