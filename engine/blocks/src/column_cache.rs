@@ -52,7 +52,7 @@ impl ColumnCache {
         };
         let searches = Cache::builder().weigher(search_bytes).max_capacity(searches_bytes);
         Self {
-            columns: Arc::new(CountedCache::new(columns)),
+            columns: Arc::new(CountedCache::new(columns.eviction_policy(EvictionPolicy::lru()))),
             searches: Arc::new(CountedCache::new(searches.eviction_policy(EvictionPolicy::lru()))),
         }
     }
