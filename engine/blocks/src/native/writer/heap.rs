@@ -21,8 +21,7 @@ use crate::native::heap::{HeapIndex, HeapUse, PAGE_BYTES};
 
 const ZSTD_LEVEL: i32 = 3;
 
-/// The level for a heap whose values are this many times as large. Its text then costs little per byte sent.
-const DENSE_ZSTD_LEVEL: i32 = 6;
+/// A heap is *dense* if its values are this many times as large.
 const DENSE_FROM_REPEATS: u64 = 8;
 
 /// A range of the old heap that was copied.
@@ -65,14 +64,13 @@ impl<'a> HeapWriter<'a> {
     /// `value_bytes` is the total size of the values that refer to `old`. Errors: `Internal`.
     pub(super) fn new(old: &'a Heap, value_bytes: u64) -> Result<Self> {
         let is_dense = value_bytes / DENSE_FROM_REPEATS >= old.bytes();
-        let level = if is_dense { DENSE_ZSTD_LEVEL } else { ZSTD_LEVEL };
         Ok(Self {
             old,
             copied: BTreeMap::new(),
             is_dense,
             small: Pool::default(),
             small_starts: Vec::new(),
-            compressor: Compressor::new(level).map_err(failed)?,
+            compressor: Compressor::new(ZSTD_LEVEL).map_err(failed)?,
             pages: Vec::new(),
             open_page: Vec::new(),
             open_chunks: BTreeMap::new(),
