@@ -45,6 +45,9 @@ const PROBE_BYTES: usize = 256 << 10;
 /// number. From then on, it stores them as plain text.
 const CARDINALITY_PROBE: usize = 1024;
 
+/// The most memory of a string that its pool has already: a row and a code, in vectors that double.
+const CODED_BYTES: usize = 4 * size_of::<u32>();
+
 const NONE: u32 = u32::MAX;
 
 /// A key: its column for each type, the last row that had it, and the key that followed it last
@@ -84,6 +87,8 @@ pub struct AttributeTable {
     expected: u32,
     previous: u32,
     first_key: u32,
+    /// True if the newest row has repeated a string of a column that stands mostly for large ones.
+    repeats_large_text: bool,
 }
 
 /// The attributes of one chunk of spans (or events) after the [builder](super::builder) has frozen
@@ -162,6 +167,7 @@ impl Default for AttributeTable {
             expected: NONE,
             previous: NONE,
             first_key: NONE,
+            repeats_large_text: false,
         }
     }
 }
@@ -173,6 +179,7 @@ impl AttributeTable {
     pub fn begin_row(&mut self) {
         self.expected = self.first_key;
         self.previous = NONE;
+        self.repeats_large_text = false;
     }
 
     /// Adds the attribute `message`, a `KeyValue`, to `row`, which must be the newest row. The
@@ -214,7 +221,15 @@ impl AttributeTable {
         };
         let column = &mut self.columns[column as usize];
         match value {
-            AnyValue::String(text) => column.push_text(row, text, heap),
+            AnyValue::String(text) => {
+                // With a key per message, the keys of a conversation exceed its distinct text.
+                if column.push_text(row, text, heap)
+                    && (self.repeats_large_text || column.is_mostly_large())
+                {
+                    self.repeats_large_text = true;
+                    heap.count_repeated((message.len() - text.len()).saturating_sub(CODED_BYTES));
+                }
+            }
             AnyValue::Int(value) => column.push_int(row, value),
             AnyValue::Double(value) => column.push_double(row, value),
             AnyValue::Bool(value) => column.push_bool(row, value),
@@ -555,43 +570,47 @@ fn extend_numbers<T: ArrowPrimitiveType>(
 }
 
 impl Growing {
+    /// Appends a string of any size. Returns true if the pool had it already.
     #[inline]
-    fn push_text(&mut self, row: u32, text: &[u8], heap: &mut Deduplicator) {
+    fn push_text(&mut self, row: u32, text: &[u8], heap: &mut Deduplicator) -> bool {
         if heap.takes(text) {
             return self.push_reference(row, heap.reference_to(text), text.len());
         }
-        if self.is_repeated_among_large(text) {
+        let is_known = self.push_stored(row, text, 0);
+        // An agent repeats its short messages as often as its long ones, and these take no memory either.
+        if is_known && self.is_mostly_large() {
             heap.count_repeated(text.len());
         }
-        self.push_stored(row, text);
+        is_known
     }
 
-    /// Returns true if the pool has the small string `text`, and stands mostly for large ones. An agent
-    /// repeats its short messages as often as its long ones, and these repetitions take no memory either.
+    /// Returns true if the pool stands mostly for large strings.
     #[inline]
-    fn is_repeated_among_large(&self, text: &[u8]) -> bool {
+    fn is_mostly_large(&self) -> bool {
         self.pooled_large_bytes > self.pool.bytes_len()
-            && matches!(self.values, Values::Coded(_))
-            && self.pool.find(text).is_some()
     }
 
-    /// Appends a reference to a value of `value_bytes`.
-    fn push_reference(&mut self, row: u32, reference: &[u8], value_bytes: usize) {
+    /// Appends a reference to a value of `value_bytes`. Returns true if the pool had it already.
+    fn push_reference(&mut self, row: u32, reference: &[u8], value_bytes: usize) -> bool {
         self.large_bytes += value_bytes;
-        if matches!(self.values, Values::Coded(_)) && self.pool.find(reference).is_none() {
-            self.pooled_large_bytes += value_bytes;
-        }
-        self.push_stored(row, reference);
+        self.push_stored(row, reference, value_bytes)
     }
 
-    /// Appends a small string or a reference.
+    /// Appends a reference to a value of `large_bytes`, or a small string if they are 0. Returns true if the
+    /// pool had it already.
     #[inline]
-    fn push_stored(&mut self, row: u32, text: &[u8]) {
+    fn push_stored(&mut self, row: u32, text: &[u8], large_bytes: usize) -> bool {
         self.rows.push(row);
         match &mut self.values {
             Values::Coded(codes) => {
+                let distinct_before = self.pool.len();
                 codes.push(self.pool.intern(text));
-                let (distinct, values) = (self.pool.len(), self.frozen_values + codes.len());
+                let distinct = self.pool.len();
+                let values = self.frozen_values + codes.len();
+                let is_known = distinct == distinct_before;
+                if !is_known {
+                    self.pooled_large_bytes += large_bytes;
+                }
                 if codes.len() == CARDINALITY_PROBE
                     && distinct - self.pooled_before > CARDINALITY_PROBE / 2
                     || self.pool.bytes_len() + self.pooled_large_bytes > PROBE_BYTES
@@ -600,10 +619,12 @@ impl Growing {
                 {
                     self.stop_interning();
                 }
+                is_known
             }
             Values::Text { ends, bytes } => {
                 bytes.extend_from_slice(text);
                 ends.push(bytes.len() as u32);
+                false
             }
             _ => unreachable!("a string column holds strings"),
         }
@@ -646,7 +667,8 @@ impl Growing {
         for_each_key(row, keys, range, |row, key| {
             let text = values.value(key).as_bytes();
             if !heap.takes(text) {
-                return self.push_stored(row, text);
+                self.push_stored(row, text, 0);
+                return;
             }
             let reference = references[key].get_or_insert_with(|| heap.reference_to(text).to_vec());
             self.push_reference(row, reference, text.len());
@@ -663,7 +685,7 @@ impl Growing {
     ) {
         let Values::Coded(codes) = &mut self.values else {
             return for_each_key(row, keys, range, |row, key| {
-                self.push_stored(row, values.value(key).as_bytes())
+                self.push_stored(row, values.value(key).as_bytes(), 0);
             });
         };
         let (before, mut known) = (codes.len(), vec![NONE; values.len()]);

@@ -210,7 +210,7 @@ impl SpanBuilder {
         self.wire_bytes
     }
 
-    /// Returns the part of the requests that is large values, or repetitions of the small strings among them.
+    /// Returns the part of the requests that is large values, or repeated keys and small strings among them.
     /// The memory of the heap is part of the [overhead](Self::overhead_bytes).
     pub fn large_value_bytes(&self) -> u64 {
         self.heap.replaced_bytes()

@@ -128,7 +128,7 @@ impl Deduplicator {
         &self.reference
     }
 
-    /// Counts a small string among large ones as repeated text. Its column has it already.
+    /// Counts a key or a small string among large values as repeated text. Its table has it already.
     pub(crate) fn count_repeated(&mut self, bytes: usize) {
         self.replaced_bytes += bytes as u64;
     }
@@ -222,7 +222,7 @@ impl Deduplicator {
     }
 
     /// Returns the total size of all values that references stand for, and of the
-    /// [repeated small strings](Self::count_repeated) among them.
+    /// [repeated keys and small strings](Self::count_repeated) among them.
     #[inline]
     pub(crate) fn replaced_bytes(&self) -> u64 {
         self.replaced_bytes

@@ -131,6 +131,29 @@ fn a_small_string_counts_as_repeated_text_only_among_large_ones() {
 }
 
 #[test]
+fn keys_count_as_repeated_text_only_in_a_span_that_repeats_a_large_value() {
+    let mut random = Random::new(seed("keys_count_as_repeated_text"));
+    let mut large = || -> String { (0..32).map(|_| format!("{:016x}", random.bits())).collect() };
+    let first = large();
+    let second = large();
+    let keys = ["c".repeat(30), "r".repeat(30)];
+    let mut builder = SpanBuilder::default();
+    let resource = builder.resource(None, b"");
+    let scope = builder.scope(None, b"");
+    // The lengths and tags of the two attributes take 8 and 6 bytes. Each attribute keeps 16.
+    let repeated = 512 + (30 + 8 - 16) + (30 + 6 - 16);
+    for (content, expected) in [(&first, 0_u64), (&first, repeated), (&second, 0)] {
+        let before = builder.repeated_bytes();
+        builder.begin_span();
+        for (key, text) in keys.iter().zip([content.as_str(), "user"]) {
+            builder.attribute(&key_value(key, &text.into()).encode_to_vec()).unwrap();
+        }
+        builder.finish_span(resource, scope, &SpanFields::default());
+        assert_eq!(builder.repeated_bytes() - before, expected);
+    }
+}
+
+#[test]
 fn a_batch_needs_exactly_the_bytes_of_its_references() {
     let mut random = Random::new(seed("a_batch_needs_exactly_the_bytes_of_its_references"));
     let texts = histories(&mut random);
