@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parquet::{
     arrow::{
         ArrowSchemaConverter, add_encoded_arrow_schema_to_metadata,
-        arrow_writer::{ArrowRowGroupWriterFactory, compute_leaves},
+        arrow_writer::{ArrowColumnWriter, ArrowRowGroupWriterFactory, compute_leaves},
     },
     basic::{Compression, Encoding, ZstdLevel},
     file::{
@@ -24,7 +24,7 @@ use parquet::{
     },
     schema::types::ColumnPath,
 };
-use skein_base::error::{Error, Result};
+use skein_base::error::Result;
 use skein_spans::{
     TraceId,
     columns::AttributeType,
@@ -148,7 +148,6 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
         properties.clone(),
     )?;
     let mut dictionaries = DictionaryEncoder::new(&properties);
-    let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
     let value_bytes =
         if spans.set.heap.is_empty() { 0 } else { large_values::total_bytes(&spans.set) };
     let has_heap = value_bytes >= HEAP_VALUE_BYTES_MIN;
@@ -162,14 +161,14 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
         (Found { large_values, key_order, ..Found::new(spans) }, PagePlaces::default());
     for (number, group) in groups.iter().enumerate() {
         let range = rows_of(group);
-        let mut writers = factory.create_column_writers(number)?.into_iter().enumerate().peekable();
+        let mut next_leaf = 0;
         let mut out = file.next_row_group()?;
         let mut write = |field: &FieldRef, slices: &[ArrayRef]| -> Result<()> {
-            if let ([array], Some(&(at, _))) = (slices, writers.peek())
+            if let [array] = slices
                 && let Some((bytes, chunk)) =
-                    dictionaries.encode(parquet_schema.column(at), &**array)?
+                    dictionaries.encode(parquet_schema.column(next_leaf), &**array)?
             {
-                writers.next();
+                next_leaf += 1;
                 out.append_column(&bytes, chunk)?;
                 return Ok(());
             }
@@ -177,14 +176,13 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
                 .iter()
                 .map(|slice| compute_leaves(field, slice))
                 .collect::<Result<Vec<_>, _>>()?;
-            for leaf in 0..slices[0].len() {
-                let (at, mut writer) =
-                    writers.next().ok_or_else(|| Error::internal("a leaf column has no writer"))?;
+            for (leaf, mut writer) in leaf_writers(field, &properties)?.into_iter().enumerate() {
                 slices.iter().try_for_each(|leaves| writer.write(&leaves[leaf]))?;
                 let mut chunk = writer.close()?;
                 // The index of the block lists the pages, so the file needs no page index.
-                pages.add(number, at, chunk.close_mut().offset_index.take());
+                pages.add(number, next_leaf, chunk.close_mut().offset_index.take());
                 chunk.append_to_row_group(&mut out)?;
+                next_leaf += 1;
             }
             Ok(())
         };
@@ -228,6 +226,18 @@ fn encode_block(spans: &OrderedSpans, may_omit_rest: bool) -> Result<BlockObject
         .and_then(|at| data.get(at..at + 4))
         .map_or(0, |n| u32::from_le_bytes([n[0], n[1], n[2], n[3]]));
     finish(spans, groups, found, pages, cuts, data.into(), footer_bytes as usize)
+}
+
+/// Returns the library's writers for the leaf columns of `field`. The library makes them only for all columns of a
+/// file, each with a hash table and two zstd contexts, although most columns need none. So this makes up a file.
+fn leaf_writers(
+    field: &FieldRef,
+    properties: &Arc<WriterProperties>,
+) -> Result<Vec<ArrowColumnWriter>> {
+    let schema = Arc::new(Schema::new(vec![field.clone()]));
+    let root = ArrowSchemaConverter::new().convert(&schema)?.root_schema_ptr();
+    let file = SerializedFileWriter::new(std::io::sink(), root, properties.clone())?;
+    Ok(ArrowRowGroupWriterFactory::new(&file, schema).create_column_writers(0)?)
 }
 
 /// Cuts `array` where a page may end. Otherwise the library checks the size of a page only after
