@@ -10,6 +10,7 @@ use arrow::array::ArrayRef;
 use moka::{policy::EvictionPolicy, sync::Cache};
 use skein_base::{
     cache::{CacheUsage, CountedCache},
+    error::{Error, Result},
     memory::array_bytes,
 };
 use skein_spans::{
@@ -83,9 +84,15 @@ impl ColumnCache {
         self.searches.get(key)
     }
 
-    /// Keeps the result of searching a page until others need the room.
-    pub(crate) fn insert_candidates(&self, key: SearchKey, candidates: Arc<Candidates>) {
-        self.searches.insert(key, candidates);
+    /// Returns the result of searching a page, and runs `search` if the cache lacks it. While another thread
+    /// searches the page, waits for that one. Errors: those of `search`.
+    pub(crate) fn candidates_or(
+        &self,
+        key: SearchKey,
+        search: impl FnOnce() -> Result<Candidates>,
+    ) -> Result<Arc<Candidates>> {
+        let found = self.searches.try_get_with(key, || search().map(Arc::new));
+        found.map_err(|shared| Error::new(shared.kind(), shared.to_string()))
     }
 
     /// Drops all entries.

@@ -11,6 +11,7 @@ use arrow::{
     datatypes::UInt8Type,
     record_batch::RecordBatch,
 };
+use bytes::Bytes;
 use skein_base::{
     error::{Error, Result},
     substring::{HALVED_MATCH_BYTES_MAX, Substring},
@@ -30,6 +31,12 @@ use crate::{
 };
 
 const _: () = assert!((HALVED_MATCH_BYTES_MAX as u64) < PAGE_BYTES);
+
+/// A page of the heap. It is decompressed only if its bytes are asked for.
+enum Page {
+    Cached(Buffer),
+    Fetched(Bytes),
+}
 
 impl BlockReader {
     /// Lets the block keep pages of its heap in `cache`.
@@ -154,11 +161,14 @@ impl BlockReader {
                 None => unsearched.push(number),
             }
         }
-        let search = |number: usize, page: Buffer| {
-            let offset = number as u64 * PAGE_BYTES;
-            let candidates = Arc::new(Candidates::in_page(substring, offset, page.as_slice()));
-            cache.insert_candidates(key_of(number), candidates.clone());
+        // Row groups that are scanned at the same time lack the same pages.
+        let search = |number: usize, page: Page| -> Result<()> {
+            let candidates = cache.candidates_or(key_of(number), || {
+                let page = self.unpack_page(number, page)?;
+                Ok(Candidates::in_page(substring, number as u64 * PAGE_BYTES, page.as_slice()))
+            })?;
             found.push(candidates);
+            Ok(())
         };
         let fetched = self.visit_pages(unsearched, search).await?;
         let candidates = Candidates::union(&found);
@@ -175,10 +185,11 @@ impl BlockReader {
     async fn read_heap(&self, ranges: &[Range<u64>]) -> Result<(Heap, u64)> {
         let parts = self.parts_by_page(ranges)?;
         let mut found: Vec<(u64, Buffer)> = Vec::with_capacity(parts.len());
-        let keep = |number: usize, page: Buffer| {
+        let keep = |number: usize, page: Page| -> Result<()> {
             let first = parts.partition_point(|part| part.0 < number);
             let end = parts.partition_point(|part| part.0 <= number);
-            found.extend(cut(&page, &parts[first..end]));
+            found.extend(cut(&self.unpack_page(number, page)?, &parts[first..end]));
+            Ok(())
         };
         let fetched = self.visit_pages(pages_of(&parts), keep).await?;
         found.sort_unstable_by_key(|part| part.0);
@@ -208,13 +219,13 @@ impl BlockReader {
     async fn visit_pages(
         &self,
         numbers: Vec<usize>,
-        mut visit: impl FnMut(usize, Buffer) + Send,
+        mut visit: impl FnMut(usize, Page) -> Result<()> + Send,
     ) -> Result<u64> {
         let mut missing = Vec::new();
         let mut places = Vec::new();
         for number in numbers {
             if let Some(page) = self.cached_page(number) {
-                visit(number, page);
+                visit(number, Page::Cached(page))?;
             } else {
                 missing.push(number);
                 places.push(self.index.heap.place_of(number));
@@ -223,7 +234,7 @@ impl BlockReader {
         if !places.is_empty() {
             let fetched = self.file.ranges(&places).await.map_err(|e| e.context(self.reading()))?;
             for (number, compressed) in missing.into_iter().zip(fetched) {
-                visit(number, self.unpack_page(number, &compressed)?);
+                visit(number, Page::Fetched(compressed))?;
             }
         }
         Ok(places.iter().map(|place| place.end - place.start).sum())
@@ -235,11 +246,15 @@ impl BlockReader {
         Some(page.as_primitive_opt::<UInt8Type>()?.values().inner().clone())
     }
 
-    /// Decompresses a page, and caches it.
-    fn unpack_page(&self, number: usize, compressed: &[u8]) -> Result<Buffer> {
+    /// Returns the bytes of a page. A fetched one is decompressed and cached.
+    fn unpack_page(&self, number: usize, page: Page) -> Result<Buffer> {
+        let compressed = match page {
+            Page::Cached(bytes) => return Ok(bytes),
+            Page::Fetched(compressed) => compressed,
+        };
         let content = self.index.heap.content_of(number);
         let length = (content.end - content.start) as usize;
-        let page = decompressed(compressed, length).map_err(|e| self.undecodable(e.into()))?;
+        let page = decompressed(&compressed, length).map_err(|e| self.undecodable(e.into()))?;
         if page.len() != length {
             return Err(self.undecodable(Error::data("a page of the heap is truncated")));
         }
