@@ -111,19 +111,26 @@ impl<'a> Search<'a> {
             Entries::Dictionary(keys, values) => Some((keys, vec![None::<bool>; values.len()])),
             _ => None,
         };
-        for (row, flag) in flags.iter_mut().enumerate().filter(|(_, flag)| !**flag) {
-            let Some(entry) = entries.get(row) else { continue };
+        let mark_row = |row: usize| -> Result<()> {
+            let Some(entry) = entries.get(row).filter(|_| !flags[row]) else { return Ok(()) };
             let known = by_key.as_mut().map(|(keys, known)| &mut known[keys.value(row) as usize]);
-            *flag = match known {
+            flags[row] = match known {
                 Some(Some(known)) => *known,
                 Some(unknown) => *unknown.insert(self.may_be_in_entry(form, entry)?),
                 None => self.may_be_in_entry(form, entry)?,
             };
+            Ok(())
+        };
+        match array.nulls() {
+            Some(nulls) => nulls.valid_indices().try_for_each(mark_row),
+            None => (0..array.len()).try_for_each(mark_row),
         }
-        Ok(())
     }
 
     fn may_be_in_entry(&mut self, form: Form, entry: &[u8]) -> Result<bool> {
+        if let (Form::Text, Some(reference)) = (form, Reference::of(entry)) {
+            return self.may_be_in_value(reference);
+        }
         for reference in form.references(entry) {
             if self.may_be_in_value(reference)? {
                 return Ok(true);
@@ -153,11 +160,13 @@ impl<'a> Search<'a> {
     }
 
     fn is_in_seam(&mut self, seam: [Range<u64>; 2]) -> Result<bool> {
+        if !seam.iter().all(|side| contains(self.ranges, side)) {
+            return Ok(false);
+        }
         if let Some(&known) = self.seams.get(&seam) {
             return Ok(known);
         }
-        let is_searched = seam.iter().all(|side| contains(self.ranges, side));
-        let has_match = is_searched && self.is_in_concatenation(&seam)?;
+        let has_match = self.is_in_concatenation(&seam)?;
         self.seams.insert(seam, has_match);
         Ok(has_match)
     }

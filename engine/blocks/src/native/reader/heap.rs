@@ -135,12 +135,25 @@ impl BlockReader {
         substring: &Substring,
         held: &HeldChunks,
     ) -> Result<(BooleanBuffer, u64)> {
+        let columns = self.columns_with_values(group, columns);
         let (batch, bytes) =
-            self.read_unexpanded(group, (columns, events), Rows::All, held).await?;
+            self.read_unexpanded(group, (columns.as_slice(), events), Rows::All, held).await?;
         let (ranges, searched) = self.ranges_to_search(&batch, substring).await?;
         let (heap, fetched) = self.read_heap(&ranges).await?;
         let rows = heap.rows_with(substring, &batch, &ranges);
         Ok((rows.map_err(|error| error.context(self.reading()))?, bytes + searched + fetched))
+    }
+
+    /// Returns `columns` without the attributes that no row has. With a key per message, only the row groups of
+    /// long conversations have the last keys.
+    fn columns_with_values(&self, group: usize, columns: &[Column]) -> Vec<Column> {
+        let chunks = self.footer.chunks(group);
+        let is_empty = |leaf: usize| chunks[leaf].nulls == Some(chunks[leaf].entries);
+        let may_have_values = |column: &Column| match column {
+            Column::Attribute(_) => !self.footer.leaf(*column).is_some_and(is_empty),
+            _ => true,
+        };
+        columns.iter().copied().filter(may_have_values).collect()
     }
 
     /// Returns the ranges of the heap that may have bytes of a match in `batch`, and the number of bytes fetched.
