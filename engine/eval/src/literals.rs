@@ -92,9 +92,13 @@ pub(crate) fn required_in_any_case(pattern: &str) -> Option<String> {
     Some(longest.chars().take(CHARACTERS_MAX).collect())
 }
 
-/// Returns the text of a pattern that only asks whether a value contains it in any case.
+/// The start of a pattern that asks for a contained text in its own case.
+pub(crate) const SAME_CASE_START: &str = "(?-i).*";
+
+/// Returns the text of a pattern that only asks whether a value contains it: in any case, unless the pattern
+/// begins with [`SAME_CASE_START`].
 pub(crate) fn contained_text(pattern: &str) -> Option<String> {
-    const STARTS: [&str; 4] = ["(?i).*", "(?is).*", "(?si).*", ".*(?i)"];
+    const STARTS: [&str; 5] = ["(?i).*", "(?is).*", "(?si).*", ".*(?i)", SAME_CASE_START];
     let inner = STARTS.iter().find_map(|start| pattern.strip_prefix(start))?.strip_suffix(".*")?;
     let mut text = String::new();
     let mut characters = inner.chars();

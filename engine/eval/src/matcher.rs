@@ -9,7 +9,7 @@ use skein_base::{error::Result, substring::Substring};
 use skein_spans::value::Value;
 use skein_traceql::{SPAN_ID_DIGITS, alternatives, compile_and_measure};
 
-use super::literals::{Literals, contained_text};
+use super::literals::{Literals, SAME_CASE_START, contained_text};
 
 /// The memory for recent patterns.
 static RECENT_BYTES: OnceLock<u64> = OnceLock::new();
@@ -62,7 +62,7 @@ pub enum Matcher {
         /// See [`required_part`](Self::required_part).
         required: String,
     },
-    /// A text anywhere in the value, in any case: `(?i).*text.*`.
+    /// A text anywhere in the value: `(?i).*text.*` or `(?-i).*text.*`.
     Contains(Substring),
     /// Any other pattern.
     Regex {
@@ -92,7 +92,12 @@ impl Matcher {
 
     fn new(pattern: &str) -> Result<Self> {
         if let Some(text) = contained_text(pattern) {
-            return Ok(Self::Contains(Substring::new(&text)?));
+            let compile = if pattern.starts_with(SAME_CASE_START) {
+                Substring::exact
+            } else {
+                Substring::new
+            };
+            return compile(&text).map(Self::Contains);
         }
         let (regex, bytes) = compile_and_measure(pattern)?;
         let literals = Literals::of(pattern);
@@ -201,7 +206,8 @@ mod tests {
         let texts = ["", "a", "ab", "xab", "abx", "xabx", "a\nb", "\n"];
         let plain = ["ab", "ab.*", ".*ab", ".*ab.*", ".*", ".*.*", "", "a.b", "(?i)AB", "a|b"];
         let caseless = ["(?i).*AB.*", ".*(?i)B.*", r"(?i).*a\.*", "(?i).*A|X.*", "(?i).*?B.*"];
-        for pattern in plain.into_iter().chain(caseless) {
+        let same_case = ["(?-i).*AB.*", "(?-i).*ab.*"];
+        for pattern in plain.into_iter().chain(caseless).chain(same_case) {
             let matcher = Matcher::new(pattern).unwrap();
             let regex = compile_pattern(pattern).unwrap();
             for text in texts {

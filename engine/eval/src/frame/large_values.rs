@@ -15,7 +15,11 @@ use skein_spans::{
 use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic};
 
 use super::Frame;
-use crate::{ColumnNeeds, literals::required_in_any_case, matcher::Matcher};
+use crate::{
+    ColumnNeeds,
+    literals::{SAME_CASE_START, required_in_any_case},
+    matcher::Matcher,
+};
 
 /// Returns fields and patterns of which one matches whenever `expr` is true, or None if there are none.
 fn required_matches(expr: &FieldExpr) -> Option<Vec<(&FieldRef, &str)>> {
@@ -122,11 +126,10 @@ impl Frame {
         metrics: &ScanMetrics,
     ) -> Result<Option<BooleanBuffer>> {
         let Some(literal) = required_in_any_case(pattern) else { return Ok(None) };
-        if Matcher::of(pattern)?.required_part().contains(&literal) {
-            return self.rows_that_may_have(&Substring::exact(&literal)?, needs, metrics).await;
-        }
+        let has_one_case = Matcher::of(pattern)?.required_part().contains(&literal);
+        let start = if has_one_case { SAME_CASE_START } else { "(?i).*" };
         // In this form, the compiled literal is cached with the other patterns.
-        let matcher = Matcher::of(&format!("(?i).*{}.*", regex::escape(&literal)))?;
+        let matcher = Matcher::of(&format!("{start}{}.*", regex::escape(&literal)))?;
         let Matcher::Contains(substring) = &*matcher else { return Ok(None) };
         self.rows_that_may_have(substring, needs, metrics).await
     }
