@@ -91,8 +91,16 @@ impl ColumnCache {
         key: SearchKey,
         search: impl FnOnce() -> Result<Candidates>,
     ) -> Result<Arc<Candidates>> {
-        let found = self.searches.try_get_with(key, || search().map(Arc::new));
-        found.map_err(|shared| Error::new(shared.kind(), shared.to_string()))
+        let mut failure = None;
+        let found = self.searches.optionally_get_with(key, || match search() {
+            Ok(candidates) => Some(Arc::new(candidates)),
+            Err(error) => {
+                failure = Some(error);
+                None
+            }
+        });
+        let failed_elsewhere = || Error::data("a page of the heap cannot be decompressed");
+        found.ok_or_else(|| failure.unwrap_or_else(failed_elsewhere))
     }
 
     /// Drops all entries.
