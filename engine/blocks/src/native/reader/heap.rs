@@ -148,9 +148,9 @@ impl BlockReader {
     /// long conversations have the last keys.
     fn columns_with_values(&self, group: usize, columns: &[Column]) -> Vec<Column> {
         let chunks = self.footer.chunks(group);
-        let is_empty = |leaf: usize| chunks[leaf].nulls == Some(chunks[leaf].entries);
+        let is_filled = |leaf: usize| chunks[leaf].nulls != Some(chunks[leaf].entries);
         let may_have_values = |column: &Column| match column {
-            Column::Attribute(_) => !self.footer.leaf(*column).is_some_and(is_empty),
+            Column::Attribute(_) => self.footer.leaf(*column).is_none_or(is_filled),
             _ => true,
         };
         columns.iter().copied().filter(may_have_values).collect()
