@@ -198,6 +198,45 @@ fn a_substring_is_found_across_each_seam() {
 }
 
 #[test]
+fn candidates_keep_a_match_that_is_cut_into_two_or_three_pieces() {
+    for (substring, occurrence) in [
+        (Substring::new("kiss"), "\u{212a}I\u{17f}S"),
+        (Substring::with_json_escapes("a\"é"), r#"A\\\"\u00e9"#),
+        (Substring::exact("é"), "é"),
+    ] {
+        let substring = substring.unwrap();
+        let value = format!("...{occurrence}...").into_bytes();
+        let length = value.len();
+        let cuts = (1..length).flat_map(|first| (first..length).map(move |second| (first, second)));
+        for (first, second) in cuts {
+            let mut page: Vec<u8> = Vec::new();
+            let mut stored = Vec::new();
+            let mut writer = ReferenceWriter::new(&mut stored);
+            for piece in [&value[..first], &value[first..second], &value[second..]] {
+                page.extend_from_slice(&[b'-'; 200]);
+                let start = page.len() as u64;
+                page.extend_from_slice(piece);
+                writer.push(start..page.len() as u64);
+            }
+            writer.finish();
+            let batch = batch_with(stored);
+            let candidates = Candidates::in_page(&substring, 0, &page);
+            let left = candidates.ranges_to_search(&substring, &batch, &ranges_in(&batch), 8 << 10);
+            let mut heap = Heap::default();
+            heap.push(0, Buffer::from_vec(page));
+            let found = heap.rows_with(&substring, &batch, &left).unwrap();
+            assert!(found.value(0), "{occurrence} is cut at {first} and {second}");
+        }
+    }
+}
+
+/// Returns a batch with one span, whose only attribute is the reference `stored`.
+fn batch_with(stored: Vec<u8>) -> RecordBatch {
+    let column: ArrayRef = Arc::new(StringArray::from(vec![String::from_utf8(stored).unwrap()]));
+    RecordBatch::try_from_iter([("span.text", column)]).unwrap()
+}
+
+#[test]
 fn candidates_keep_each_match_across_seams_and_pages() {
     const PAGE_BYTES: usize = 8 << 10;
     let mut random = Random::new(seed("candidates_keep_each_match_across_seams_and_pages"));
@@ -212,9 +251,7 @@ fn candidates_keep_each_match_across_seams_and_pages() {
         writer.push(100..end as u64);
         writer.push(next as u64..next as u64 + 500);
         writer.finish();
-        let column: ArrayRef =
-            Arc::new(StringArray::from(vec![String::from_utf8(stored).unwrap()]));
-        let batch = RecordBatch::try_from_iter([("span.text", column)]).unwrap();
+        let batch = batch_with(stored);
         let ranges = ranges_in(&batch);
         let left_for = |substring: &Substring| {
             let mut pages = Vec::new();
