@@ -222,10 +222,9 @@ impl AttributeTable {
         let column = &mut self.columns[column as usize];
         match value {
             AnyValue::String(text) => {
+                let is_known = column.push_text(row, text, heap);
                 // With a key per message, the keys of a conversation exceed its distinct text.
-                if column.push_text(row, text, heap)
-                    && (self.repeats_large_text || column.is_mostly_large())
-                {
+                if is_known && (self.repeats_large_text || column.is_mostly_large()) {
                     self.repeats_large_text = true;
                     heap.count_repeated((message.len() - text.len()).saturating_sub(CODED_BYTES));
                 }
