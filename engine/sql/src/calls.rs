@@ -123,12 +123,10 @@ impl<'a> Calls<'a> {
         Ok(BooleanArray::new(BooleanBuffer::collect_bool(self.frame.len(), is_entry), None))
     }
 
-    /// Returns the service of each span's parent.
-    pub fn clients(&self) -> Result<ArrayRef> {
-        let code = |row| self.parent(row).and_then(|parent| self.services.code(parent));
-        let codes = Int32Array::from_iter(
-            (0..self.frame.len()).map(|row| code(row).map(|code| code as i32)),
-        );
+    /// Returns the service of the parent of each of `rows`.
+    pub fn clients(&self, rows: &[u32]) -> Result<ArrayRef> {
+        let code = |&row: &u32| Some(self.services.code(self.parent(row as usize)?)? as i32);
+        let codes: Int32Array = rows.iter().map(code).collect();
         arrays::dictionary(codes, StringArray::from_iter_values(self.services.names.iter()))
     }
 
@@ -138,12 +136,12 @@ impl<'a> Calls<'a> {
             || self.parent(row).is_some_and(|parent| kind_of(kinds.value(parent)) == Kind::Producer)
     }
 
-    /// Returns the connection type of each call: `messaging_system` for a message, otherwise the
-    /// empty text. [`Column::Kind`] must be loaded.
-    pub fn connections(&self) -> Result<ArrayRef> {
+    /// Returns the connection type of each of `rows`: `messaging_system` for a message, otherwise
+    /// the empty text. [`Column::Kind`] must be loaded.
+    pub fn connections(&self, rows: &[u32]) -> Result<ArrayRef> {
         let kinds = self.frame.small_ints(Column::Kind)?;
         let codes = Int32Array::from_iter_values(
-            (0..self.frame.len()).map(|row| i32::from(self.is_message(kinds, row))),
+            rows.iter().map(|&row| i32::from(self.is_message(kinds, row as usize))),
         );
         arrays::dictionary(
             codes,
@@ -165,13 +163,13 @@ impl<'a> Calls<'a> {
         Ok(rows.iter().map(|&row| wait(row as usize)).collect())
     }
 
-    /// Returns whether the caller or the called span has the status error. [`Column::StatusCode`]
-    /// must be loaded.
-    pub fn failures(&self) -> Result<BooleanArray> {
+    /// Returns for each of `rows` whether the span or its caller has the status error.
+    /// [`Column::StatusCode`] must be loaded.
+    pub fn failures(&self, rows: &[u32]) -> Result<BooleanArray> {
         let codes = self.frame.small_ints(Column::StatusCode)?;
         let failed = |row: usize| status_of(codes.value(row)) == Status::Error;
-        Ok((0..self.frame.len())
-            .map(|row| Some(failed(row) || self.parent(row).is_some_and(failed)))
-            .collect())
+        let of_call = |row: usize| failed(row) || self.parent(row).is_some_and(failed);
+        let bits = BooleanBuffer::collect_bool(rows.len(), |at| of_call(rows[at] as usize));
+        Ok(BooleanArray::new(bits, None))
     }
 }

@@ -101,9 +101,18 @@ impl SqlColumn {
                 );
             }
             Content::Entry => Arc::new(Calls::of(frame)?.entries()?),
-            Content::CallClient => Calls::of(frame)?.clients()?,
-            Content::CallConnection => Calls::of(frame)?.connections()?,
-            Content::CallFailed => Arc::new(Calls::of(frame)?.failures()?),
+            Content::CallClient => {
+                let rows = selection.rows(frame.len());
+                return Calls::of(frame)?.clients(rows.values());
+            }
+            Content::CallConnection => {
+                let rows = selection.rows(frame.len());
+                return Calls::of(frame)?.connections(rows.values());
+            }
+            Content::CallFailed => {
+                let rows = selection.rows(frame.len());
+                return Ok(Arc::new(Calls::of(frame)?.failures(rows.values())?));
+            }
             Content::CallWait => {
                 let rows = selection.rows(frame.len());
                 return Ok(Arc::new(Calls::of(frame)?.waits(rows.values())?));
