@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hashbrown::HashSet;
 use skein_base::conventions::split_port;
 use skein_summary::calls::{Address, Connection, Role};
 
@@ -34,7 +35,7 @@ struct Facts<'a> {
 /// The peers of a graph.
 #[derive(Debug, Default)]
 pub(super) struct Peers<'a> {
-    services: BTreeSet<&'a str>,
+    services: HashSet<&'a str>,
     /// The ports by host and database system.
     ports: BTreeMap<(&'a str, &'a str), BTreeSet<u16>>,
     servers: BTreeMap<&'a str, BTreeSet<Server<'a>>>,
@@ -49,13 +50,19 @@ fn host_and_port<'a>(address: &Address<'a>) -> (&'a str, Option<u16>) {
 
 impl<'a> Peers<'a> {
     /// `services` are the names of the services that send spans.
-    pub(super) fn new(services: BTreeSet<&'a str>, addresses: &[Address<'a>]) -> Self {
+    pub(super) fn new(services: HashSet<&'a str>, addresses: &[Address<'a>]) -> Self {
+        // Only calls need a name, and at most hosts a service answers every span.
+        let host_of = |address: &Address<'a>| split_port(address.name).0;
+        let called: HashSet<&'a str> =
+            addresses.iter().filter(|it| it.role.is_call()).map(host_of).collect();
+        let addresses: Vec<Address<'a>> =
+            addresses.iter().copied().filter(|it| called.contains(host_of(it))).collect();
         let mut peers = Self { services, ..Self::default() };
-        for address in addresses {
+        for address in &addresses {
             let (host, port) = host_and_port(address);
             peers.ports.entry((host, address.system)).or_default().extend(port);
         }
-        for address in addresses {
+        for address in &addresses {
             let (host, server) = peers.named_server(address);
             peers
                 .servers
@@ -63,7 +70,7 @@ impl<'a> Peers<'a> {
                 .or_default()
                 .extend((server != Server::Any).then_some(server));
         }
-        for address in addresses {
+        for address in &addresses {
             let server = peers.server(address);
             let facts = peers.facts.entry(server).or_default();
             facts.is_database |= !address.system.is_empty();

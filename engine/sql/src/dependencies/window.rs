@@ -1,13 +1,10 @@
 //! A window function over all rows of a graph. It takes `client`, `server` and `connection_type`,
 //! where the server of a client span is an [`Address`], and returns the edge that the row is part of.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, AsArray, BooleanArray, StringArray, StructArray},
+    array::{ArrayRef, AsArray, BooleanArray, StringArray, StringBuilder, StructArray},
     datatypes::{DataType, Field, FieldRef, Fields},
 };
 use datafusion::{
@@ -17,6 +14,7 @@ use datafusion::{
         function::{PartitionEvaluatorArgs, WindowUDFFieldArgs},
     },
 };
+use hashbrown::{HashMap, HashSet};
 use skein_summary::calls::{Address, Connection, Role};
 
 use super::{peers::Peers, searches::EdgeCalls};
@@ -82,52 +80,80 @@ impl<'a> Row<'a> {
     }
 
     fn is_call(&self) -> bool {
-        self.address.is_none_or(|address| matches!(address.role, Role::Call | Role::Refused))
+        self.address.is_none_or(|address| address.role.is_call())
+    }
+
+    fn naming(&self) -> Option<Naming<'a>> {
+        self.address.map(|address| (self.client, address.key, address.name))
     }
 }
 
 /// A client, a server and a connection type.
-type Edge<'a> = (&'a str, String, &'a str);
+type Edge<'a> = (&'a str, &'a str, &'a str);
 
-/// Returns the edge of each row. Nested client spans have none.
-fn edges_of<'a>(rows: &[Row<'a>]) -> Vec<Option<Edge<'a>>> {
-    let mut services: BTreeSet<&str> = rows.iter().map(|row| row.client).collect();
+/// The name of a peer, and the type of the edge to it.
+type NamedPeer = (String, Connection);
+
+/// A client, the attribute that names its peer, and that name.
+type Naming<'a> = (&'a str, &'a str, &'a str);
+
+/// Returns the peer of each row that calls one.
+fn peers_of(rows: &[Row<'_>]) -> Vec<Option<NamedPeer>> {
+    let mut services: HashSet<&str> = rows.iter().map(|row| row.client).collect();
     services.extend(rows.iter().filter(|row| row.address.is_none()).map(|row| row.server));
-    let addresses: Vec<Address<'a>> =
+    let addresses: Vec<Address<'_>> =
         rows.iter().filter_map(|row| row.address).filter(|it| it.role != Role::Nested).collect();
     let peers = Peers::new(services, &addresses);
-    let edge = |row: &Row<'a>| -> Option<Edge<'a>> {
-        let Some(address) = &row.address else {
-            return Some((row.client, row.server.to_owned(), row.connection_type));
-        };
-        let (server, connection) = match address.role {
-            Role::Call | Role::Refused => peers.name(row.client, address),
-            Role::Answered => (address.callee.to_owned(), Connection::Request),
-            Role::Nested => return None,
-        };
-        Some((row.client, server, connection.name()))
+    let mut named = Vec::with_capacity(rows.len());
+    for row in rows {
+        let called = row.address.filter(|address| address.role.is_call());
+        named.push(called.map(|address| peers.name(row.client, &address)));
+    }
+    named
+}
+
+/// Returns the edge of a row that calls `peer`. Nested client spans have none.
+fn edge_of<'a>(row: &Row<'a>, peer: Option<&'a NamedPeer>) -> Option<Edge<'a>> {
+    if let Some((name, connection)) = peer {
+        return Some((row.client, name.as_str(), connection.name()));
+    }
+    let Some(address) = row.address else {
+        return Some((row.client, row.server, row.connection_type));
     };
-    rows.iter().map(edge).collect()
+    let answered = (row.client, address.callee, Connection::Request.name());
+    (address.role == Role::Answered).then_some(answered)
+}
+
+/// Returns the edges of the spans that name their peer as some call does. None stands for those that
+/// are no calls.
+fn edges_by_naming<'a>(
+    rows: &[Row<'a>],
+    edges: &[Option<Edge<'a>>],
+) -> HashMap<Naming<'a>, BTreeSet<Option<Edge<'a>>>> {
+    let of_calls = rows.iter().filter(|row| row.is_call()).filter_map(Row::naming);
+    let mut all: HashMap<Naming<'a>, BTreeSet<Option<Edge<'a>>>> =
+        of_calls.map(|naming| (naming, BTreeSet::new())).collect();
+    for (row, &edge) in rows.iter().zip(edges) {
+        if let Some(naming) = row.naming()
+            && let Some(named) = all.get_mut(&naming)
+        {
+            named.insert(edge.filter(|_| row.is_call()));
+        }
+    }
+    all
 }
 
 /// Returns the calls of each edge.
-fn calls_of<'a>(rows: &[Row<'a>], edges: &[Option<Edge<'a>>]) -> BTreeMap<Edge<'a>, EdgeCalls> {
-    // The edges of the spans with one client, attribute and name. None stands for those that are no calls.
-    let mut by_name: BTreeMap<(&str, &str, &str), BTreeSet<Option<&Edge<'a>>>> = BTreeMap::new();
-    for (row, edge) in rows.iter().zip(edges) {
-        if let Some(address) = &row.address {
-            let named = by_name.entry((row.client, address.key, address.name)).or_default();
-            named.insert(edge.as_ref().filter(|_| row.is_call()));
-        }
-    }
-    let mut all: BTreeMap<Edge<'a>, EdgeCalls> = BTreeMap::new();
-    for (row, edge) in rows.iter().zip(edges) {
-        let Some(edge) = edge.as_ref().filter(|_| row.is_call()) else { continue };
-        let calls = all.entry(edge.clone()).or_default();
-        match &row.address {
-            Some(address) => {
-                let named = &by_name[&(row.client, address.key, address.name)];
-                calls.add(address, named.iter().flatten().count() > 1, named.contains(&None));
+fn calls_of<'a>(rows: &[Row<'a>], edges: &[Option<Edge<'a>>]) -> HashMap<Edge<'a>, EdgeCalls> {
+    let by_naming = edges_by_naming(rows, edges);
+    let mut all: HashMap<Edge<'a>, EdgeCalls> = HashMap::new();
+    for (row, &edge) in rows.iter().zip(edges) {
+        let Some(edge) = edge.filter(|_| row.is_call()) else { continue };
+        let calls = all.entry(edge).or_default();
+        match row.address.zip(row.naming()) {
+            Some((address, naming)) => {
+                let named = &by_naming[&naming];
+                calls.add(&address, named.iter().flatten().count() > 1, named.contains(&None));
             }
             None if row.connection_type == Connection::Request.name() => calls.has_requests = true,
             None => calls.has_messages = true,
@@ -136,24 +162,29 @@ fn calls_of<'a>(rows: &[Row<'a>], edges: &[Option<Edge<'a>>]) -> BTreeMap<Edge<'
     all
 }
 
-/// Returns the search of each edge, in the first of its rows.
+/// Returns the searches for all calls and for the failed ones, in the first row of each edge.
 fn searches_of<'a>(
     edges: &[Option<Edge<'a>>],
-    calls: &BTreeMap<Edge<'a>, EdgeCalls>,
-    only_failed: bool,
-) -> StringArray {
-    let mut seen: BTreeSet<&Edge<'a>> = BTreeSet::new();
-    let mut searches: Vec<Option<String>> = Vec::with_capacity(edges.len());
-    for edge in edges {
-        let first = edge.as_ref().filter(|&edge| seen.insert(edge));
-        searches.push(first.and_then(|edge| {
-            let of_type = |it: Connection| calls.get(&(edge.0, edge.1.clone(), it.name()));
-            let has_both = of_type(Connection::Request).is_some_and(|it| it.has_requests)
-                && of_type(Connection::Message).is_some();
-            Some(calls.get(edge)?.search((edge.0, edge.1.as_str()), has_both, only_failed))
-        }));
+    calls: &HashMap<Edge<'a>, EdgeCalls>,
+) -> [StringArray; 2] {
+    let mut seen: HashSet<Edge<'a>> = HashSet::new();
+    let mut all = StringBuilder::new();
+    let mut failed = StringBuilder::new();
+    for &edge in edges {
+        let first = edge.filter(|&edge| seen.insert(edge));
+        let own = first.and_then(|edge| calls.get(&edge));
+        let Some(((client, server, _), own)) = first.zip(own) else {
+            all.append_null();
+            failed.append_null();
+            continue;
+        };
+        let of_type = |it: Connection| calls.get(&(client, server, it.name()));
+        let has_both = of_type(Connection::Request).is_some_and(|it| it.has_requests)
+            && of_type(Connection::Message).is_some();
+        all.append_value(own.search((client, server), has_both, false));
+        failed.append_value(own.search((client, server), has_both, true));
     }
-    StringArray::from(searches)
+    [all.finish(), failed.finish()]
 }
 
 #[derive(Debug)]
@@ -165,15 +196,17 @@ impl PartitionEvaluator for Evaluator {
         let rows: Vec<Row<'_>> = (0..num_rows)
             .map(|row| Row::new(clients.value(row), servers.value(row), types.value(row)))
             .collect();
-        let edges = edges_of(&rows);
-        let calls = calls_of(&rows, &edges);
-        let servers = edges.iter().map(|edge| edge.as_ref().map(|it| it.1.as_str()));
-        let types = edges.iter().map(|edge| edge.as_ref().map(|it| it.2));
+        let peers = peers_of(&rows);
+        let edges: Vec<Option<Edge<'_>>> =
+            rows.iter().zip(&peers).map(|(row, peer)| edge_of(row, peer.as_ref())).collect();
+        let [searches, failed_searches] = searches_of(&edges, &calls_of(&rows, &edges));
+        let servers = edges.iter().map(|edge| edge.map(|it| it.1));
+        let types = edges.iter().map(|edge| edge.map(|it| it.2));
         let columns: Vec<ArrayRef> = vec![
             Arc::new(servers.collect::<StringArray>()),
             Arc::new(types.collect::<StringArray>()),
-            Arc::new(searches_of(&edges, &calls, false)),
-            Arc::new(searches_of(&edges, &calls, true)),
+            Arc::new(searches),
+            Arc::new(failed_searches),
             Arc::new(BooleanArray::from(rows.iter().map(Row::is_call).collect::<Vec<bool>>())),
         ];
         Ok(Arc::new(StructArray::try_new(fields(), columns, None)?))

@@ -46,6 +46,11 @@ pub enum Role {
 impl Role {
     const ALL: [Self; 4] = [Self::Call, Self::Answered, Self::Nested, Self::Refused];
 
+    /// Returns true if the span counts as a call to its peer.
+    pub fn is_call(self) -> bool {
+        matches!(self, Self::Call | Self::Refused)
+    }
+
     fn code(self) -> &'static str {
         match self {
             Self::Call => "c",
