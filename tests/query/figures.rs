@@ -194,6 +194,43 @@ fn each_peer_is_one_node_and_its_search_finds_its_calls() {
 }
 
 #[test]
+fn the_graph_of_one_service_has_its_edges_of_the_whole_graph() {
+    // Only these traces show that the host `mail` is a service.
+    let of_others = |number: u64| {
+        let database = Step::new(2, "mail", "SELECT", CLIENT).with("db.system", "mysql");
+        vec![
+            Step::new(0, "cron", "run", SERVER),
+            Step::new(1, "mail", "send", SERVER).lasting(number + 1),
+            database.with("db.name", "users").lasting(number + 1),
+            Step::new(1, "cart", "expire", SERVER).lasting(number + 1),
+        ]
+    };
+    let shop = shop_with((0..40).map(request_with_calls).chain((0..9).map(of_others)).collect());
+    let order = "ORDER BY client, server, connection_type";
+    for place in ["live", "flushed"] {
+        let all = rows(&shop, &format!("SELECT * FROM dependency_graph() {order}"));
+        for name in ["web", "cart", "mail", "cron", "users", "localhost:5432", "bank.example"] {
+            let is_own = |it: &&Value| it["client"] == name || it["server"] == name;
+            let expected: Vec<Value> = all.iter().filter(is_own).cloned().collect();
+            assert!(!expected.is_empty(), "{name}");
+            let filter = format!("client = '{name}' OR server = '{name}'");
+            let statement = format!("SELECT * FROM dependency_graph() WHERE {filter} {order}");
+            assert_eq!(rows(&shop, &statement), expected, "{place}: {name}");
+        }
+        shop.client().flush();
+    }
+    for (source, is_narrowed) in [
+        ("dependency_graph()", true),
+        ("dependency_graph() AS edges", true),
+        ("(SELECT connection_type AS client FROM dependency_graph()) AS edges", false),
+    ] {
+        let plan = rows(&shop, &format!("EXPLAIN SELECT * FROM {source} WHERE client = 'mail'"));
+        let plan = Value::from(plan).to_string();
+        assert_eq!(plan.contains("edges_of=[mail]"), is_narrowed, "{plan}");
+    }
+}
+
+#[test]
 fn derived_searches_find_the_spans_of_their_figure() {
     let trace = |number: u64| {
         let root = Step::new(0, "web", ["a", "b"][number as usize % 2], SERVER);

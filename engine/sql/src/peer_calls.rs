@@ -18,6 +18,7 @@ use super::{
     call_rows::{CallRow, batch_of, needs_times},
     calls::{SPAN_TIMES, SpanTimes},
     columns::{SAMPLE_RATE, weight_of},
+    dependencies::thinned,
     scan::SqlScan,
 };
 
@@ -47,7 +48,9 @@ pub(super) async fn peer_calls(
         return Ok(None);
     }
     frame.load(&needs, metrics).await?;
-    Reservation::new("rows of a SQL scan", pool).attach(calls_in(scan, &frame, &chosen)?).map(Some)
+    let calls = calls_in(scan, &frame, &chosen)?;
+    let calls = Reservation::new("rows of a SQL scan", pool).attach(calls)?;
+    thinned(scan, calls, pool).map(Some)
 }
 
 fn calls_in(scan: &SqlScan, frame: &Frame, chosen: &BooleanBuffer) -> Result<RecordBatch> {

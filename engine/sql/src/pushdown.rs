@@ -36,6 +36,9 @@ pub struct ScanBounds {
     pub traces: Option<Vec<TraceId>>,
     /// The filter that spans must match.
     pub filter: Option<FieldExpr>,
+    /// In a scan for `dependency_graph()`, the service whose edges are wanted. Of other calls, the scan
+    /// may return only enough to name the peers.
+    pub edges_of: Option<Arc<str>>,
 }
 
 impl ScanBounds {

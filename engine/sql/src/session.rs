@@ -52,6 +52,7 @@ use super::{
     block_choice::{self, BlockNeed, Premises},
     columns::SqlColumn,
     deadline::deadline_of,
+    dependencies::narrow_graphs,
     dialect::{self, TableColumns},
     error::{missing_field, sql_error},
     functions::calls_as_columns,
@@ -687,6 +688,7 @@ impl SqlStatement {
         check_given(&plan)?;
         let state = self.planned.state();
         let plan = spell_constants(plan).map_err(sql_error)?;
+        let plan = narrow_graphs(plan).map_err(sql_error)?;
         // The optimiser loses the columns of a subquery that it has failed to turn into a join.
         let plan = state.optimize(&plan).map_err(|error| match missing_field(&error) {
             Some(_) if dialect::has_subqueries(&plan) => Error::invalid(MISPLACED_SUBQUERY),

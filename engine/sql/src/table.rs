@@ -48,7 +48,7 @@ pub(super) fn exact_spans_max(memory: MemoryLimit) -> u64 {
 }
 
 /// A table over the sources of one query.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct SqlTable {
     sources: Arc<SourceSet>,
     level: FieldLevel,
@@ -58,6 +58,7 @@ pub struct SqlTable {
     pipeline: Option<Pipeline>,
     window: Option<Window>,
     traces: Option<Vec<TraceId>>,
+    edges_of: Option<Arc<str>>,
     exact_spans_max: u64,
 }
 
@@ -74,6 +75,7 @@ impl SqlTable {
             pipeline: None,
             window: None,
             traces: None,
+            edges_of: None,
             exact_spans_max: EXACT_SPANS_MAX,
         }
     }
@@ -96,6 +98,11 @@ impl SqlTable {
     /// Keeps only the traces with these ids.
     pub fn only(self, traces: Vec<TraceId>) -> Self {
         Self { traces: Some(traces), ..self }
+    }
+
+    /// Sets [`ScanBounds::edges_of`].
+    pub(super) fn edges_of(self, service: Arc<str>) -> Self {
+        Self { edges_of: Some(service), ..self }
     }
 
     /// Sets the threshold of [`has_many_calls`](Self::has_many_calls).
@@ -260,6 +267,7 @@ impl TableProvider for SqlTable {
             (_, SpanRows::PeerCalls) => ScanBounds::default(),
             _ => ScanBounds::of(filters, &self.columns),
         };
+        bounds.edges_of.clone_from(&self.edges_of);
         if let Some(traces) = &self.traces {
             let known = bounds.traces.take();
             bounds.traces = Some(

@@ -113,6 +113,7 @@ enum Node {
         times: (Option<i64>, Option<i64>),
         traces: Option<Vec<TraceId>>,
         filter: Option<String>,
+        edges_of: Option<Arc<str>>,
         conditions: Vec<Expression>,
         best: Option<Box<(Expression, BestOrder)>>,
         /// Makes the node a [`RollupScan`].
@@ -275,6 +276,7 @@ fn scan_node(node: &SourceScanExec, expressions: ExpressionCodec<'_>) -> Result<
         times: scan.bounds.times,
         traces: scan.bounds.traces.clone(),
         filter: scan.bounds.filter.as_ref().map(FieldExpr::to_string),
+        edges_of: scan.bounds.edges_of.clone(),
         conditions: conditions.collect::<Result<_>>()?,
         best,
         rollup: rollup.map(|it| Box::new(it.granularity().clone())),
@@ -369,6 +371,7 @@ impl PhysicalExtensionCodec for PlanCodec {
                 times,
                 traces,
                 filter: kept,
+                edges_of,
                 conditions,
                 best,
                 rollup,
@@ -376,8 +379,8 @@ impl PhysicalExtensionCodec for PlanCodec {
                 linked,
                 partitions,
             } => {
-                let bounds =
-                    ScanBounds { times, traces, filter: kept.as_deref().map(filter).transpose()? };
+                let kept = kept.as_deref().map(filter).transpose()?;
+                let bounds = ScanBounds { times, traces, filter: kept, edges_of };
                 let pipeline = query.as_deref().map(pipeline).transpose()?;
                 let sources = self.sources(sources);
                 let decode = |it| ExpressionCodec { codec: self, converter }.decode(it, context);

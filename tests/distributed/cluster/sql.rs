@@ -14,7 +14,7 @@ use skein_testkit::effort::sample_or_all;
 
 use super::*;
 
-const STATEMENTS: [&str; 29] = [
+const STATEMENTS: [&str; 30] = [
     "SELECT count(*) FROM spans",
     "SELECT trace_id, span_id, parent_span_id, name, kind, status, start_time, duration_nanos, child_count FROM spans",
     "SELECT name, status, count(*), sum(duration_nanos), min(start_time), max(end_time) FROM spans GROUP BY 1, 2",
@@ -27,6 +27,7 @@ const STATEMENTS: [&str; 29] = [
     "SELECT trace_id, ordinal, depth, path, self_time_nanos FROM span_tree()",
     "SELECT count(*), sum(calls), sum(errors), max(p99_nanos) FROM service_graph()",
     "SELECT count(*), sum(calls), sum(errors) FROM dependency_graph()",
+    "SELECT * FROM dependency_graph() WHERE client = 'auth' OR server = 'auth'",
     "SELECT name, sum(value) FROM traceql_metrics('{ } | count_over_time() by (name)') GROUP BY 1",
     "SELECT a.name, b.name, count(*) FROM spans a JOIN spans b ON a.trace_id = b.trace_id AND a.span_id = b.parent_span_id GROUP BY 1, 2",
     "WITH slow AS (SELECT trace_id, max(duration_nanos) AS most FROM spans GROUP BY 1) SELECT most, count(*) FROM slow GROUP BY 1",

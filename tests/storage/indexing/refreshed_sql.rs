@@ -335,6 +335,25 @@ fn tenants_share_no_rows() {
 }
 
 #[test]
+fn graphs_of_different_services_share_no_rows() {
+    wait(async {
+        let shop = Shop::new().await;
+        let graph = "SELECT client, server, calls FROM dependency_graph(NULL, @within)";
+        for is_repeated in [false, true] {
+            for (filter, expected) in [
+                ("server = 'redis'", &["|back|redis|90|"][..]),
+                ("client = 'front'", &["|front|back|90|"][..]),
+                ("true", &["|back|redis|90|", "|front|back|90|"][..]),
+            ] {
+                let (found, cost) = shop.compare(&format!("{graph} WHERE {filter}"), 1..200).await;
+                assert_eq!(found, expected, "{filter}");
+                assert_eq!(cost.spans == 0, is_repeated, "{filter}");
+            }
+        }
+    });
+}
+
+#[test]
 fn similar_scans_share_no_rows() {
     wait(async {
         let shop = Shop::new().await;

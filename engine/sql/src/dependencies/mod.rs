@@ -14,9 +14,13 @@
 //! | `peers` | which addresses are one peer, and its name |
 //! | `searches` | the TraceQL that finds the calls of an edge |
 //! | `window` | both as a window function |
+//! | `narrowing` | passes a filter for one service to the scans and the window function |
+//! | `thinning` | drops the calls that such a filter does not need |
 
+mod narrowing;
 mod peers;
 mod searches;
+mod thinning;
 mod window;
 
 use datafusion::{
@@ -30,7 +34,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, col, lit, when},
 };
 
-pub(crate) use self::window::edge_function;
+pub(crate) use self::{narrowing::narrow_graphs, thinning::thinned, window::edge_function};
 use crate::{
     columns::WEIGHT,
     counting::Counting,
@@ -56,7 +60,9 @@ pub(crate) fn dependency_graph(
     columns.push(lit(ScalarValue::LargeBinary(None)).alias(SKETCH));
     let addresses = by_address(peer_calls, counting, totalling)?;
     let rows = LogicalPlanBuilder::from(services).project(columns)?.union(addresses)?;
-    let rows = rows.window([edge_function().call(Vec::from(EDGE.map(col))).alias("edge")])?;
+    let mut arguments = Vec::from(EDGE.map(col));
+    arguments.push(lit(ScalarValue::Utf8(None)));
+    let rows = rows.window([edge_function().call(arguments).alias("edge")])?;
 
     let of_edge = |name: &str| get_field(col("edge"), name);
     let mut columns = vec![col("client"), col(SKETCH)];

@@ -51,7 +51,7 @@ fn host_and_port<'a>(address: &Address<'a>) -> (&'a str, Option<u16>) {
 impl<'a> Peers<'a> {
     /// `services` are the names of the services that send spans.
     pub(super) fn new(services: HashSet<&'a str>, addresses: &[Address<'a>]) -> Self {
-        // Only calls need a name, and at most hosts a service answers every span.
+        // Only calls need a name. Most hosts have none, because a service has answered all their spans.
         let host_of = |address: &Address<'a>| split_port(address.name).0;
         let called: HashSet<&'a str> =
             addresses.iter().filter(|it| it.role.is_call()).map(host_of).collect();

@@ -1,5 +1,8 @@
 //! A window function over all rows of a graph. It takes `client`, `server` and `connection_type`,
 //! where the server of a client span is an [`Address`], and returns the edge that the row is part of.
+//!
+//! The fourth argument is null or the name of a service. With a name, only rows on edges from or to that
+//! service are calls and get searches.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,9 +22,11 @@ use skein_summary::calls::{Address, Connection, Role};
 
 use super::{peers::Peers, searches::EdgeCalls};
 
+pub(super) const NAME: &str = "dependency_edge";
+
 /// Returns the function. Statements cannot call it.
 pub(crate) fn edge_function() -> WindowUDF {
-    let signature = Signature::exact(vec![DataType::Utf8; 3], Volatility::Immutable);
+    let signature = Signature::exact(vec![DataType::Utf8; 4], Volatility::Immutable);
     WindowUDF::new_from_impl(EdgeFunction { signature })
 }
 
@@ -39,7 +44,7 @@ struct EdgeFunction {
 
 impl WindowUDFImpl for EdgeFunction {
     fn name(&self) -> &str {
-        "dependency_edge"
+        NAME
     }
 
     fn signature(&self) -> &Signature {
@@ -143,11 +148,15 @@ fn edges_by_naming<'a>(
     all
 }
 
-/// Returns the calls of each edge.
-fn calls_of<'a>(rows: &[Row<'a>], edges: &[Option<Edge<'a>>]) -> HashMap<Edge<'a>, EdgeCalls> {
+/// Returns the calls of each of the `wanted` edges, which are some of `edges`.
+fn calls_of<'a>(
+    rows: &[Row<'a>],
+    edges: &[Option<Edge<'a>>],
+    wanted: &[Option<Edge<'a>>],
+) -> HashMap<Edge<'a>, EdgeCalls> {
     let by_naming = edges_by_naming(rows, edges);
     let mut all: HashMap<Edge<'a>, EdgeCalls> = HashMap::new();
-    for (row, &edge) in rows.iter().zip(edges) {
+    for (row, &edge) in rows.iter().zip(wanted) {
         let Some(edge) = edge.filter(|_| row.is_call()) else { continue };
         let calls = all.entry(edge).or_default();
         match row.address.zip(row.naming()) {
@@ -199,7 +208,12 @@ impl PartitionEvaluator for Evaluator {
         let peers = peers_of(&rows);
         let edges: Vec<Option<Edge<'_>>> =
             rows.iter().zip(&peers).map(|(row, peer)| edge_of(row, peer.as_ref())).collect();
-        let [searches, failed_searches] = searches_of(&edges, &calls_of(&rows, &edges));
+        let service: Option<&str> = values[3].as_string::<i32>().iter().next().flatten();
+        let is_wanted = |edge: &Edge<'_>| service.is_none_or(|it| it == edge.0 || it == edge.1);
+        let wanted: Vec<Option<Edge<'_>>> =
+            edges.iter().map(|edge| edge.filter(is_wanted)).collect();
+        let [searches, failed_searches] = searches_of(&wanted, &calls_of(&rows, &edges, &wanted));
+        let are_calls = rows.iter().zip(&wanted).map(|(row, edge)| row.is_call() && edge.is_some());
         let servers = edges.iter().map(|edge| edge.map(|it| it.1));
         let types = edges.iter().map(|edge| edge.map(|it| it.2));
         let columns: Vec<ArrayRef> = vec![
@@ -207,7 +221,7 @@ impl PartitionEvaluator for Evaluator {
             Arc::new(types.collect::<StringArray>()),
             Arc::new(searches),
             Arc::new(failed_searches),
-            Arc::new(BooleanArray::from(rows.iter().map(Row::is_call).collect::<Vec<bool>>())),
+            Arc::new(BooleanArray::from(are_calls.collect::<Vec<bool>>())),
         ];
         Ok(Arc::new(StructArray::try_new(fields(), columns, None)?))
     }

@@ -155,6 +155,7 @@ fn shape_of(
         pipeline.as_ref().map(ToString::to_string),
         window.filter(|&window| cuts(window, &source.row_groups()[group])),
         bounds.filter.as_ref().map(ToString::to_string),
+        bounds.edges_of.as_deref(),
         conditions,
         rows_of_traces(choice.skipped, source, group),
     );

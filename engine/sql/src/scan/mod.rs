@@ -692,6 +692,9 @@ impl ScanWork for SqlScan {
         if let Some(filter) = &self.bounds.filter {
             write!(f, ", filter=[{filter}]")?;
         }
+        if let Some(service) = &self.bounds.edges_of {
+            write!(f, ", edges_of=[{service}]")?;
+        }
         if !self.conditions.is_empty() {
             let texts = self.conditions.iter().map(|it| it.expression().to_string());
             write!(f, ", conditions=[{}]", texts.collect::<Vec<_>>().join(", "))?;

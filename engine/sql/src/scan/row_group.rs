@@ -12,6 +12,7 @@ use skein_spans::TraceId;
 use super::{SqlScan, bits_of, filtering::load, rows_of_traces};
 use crate::{
     columns::{Selection, schema_of},
+    dependencies::thinned,
     groups::Groups,
 };
 
@@ -93,7 +94,8 @@ impl SqlScan {
         let Some(selected) = self.load_passing(frame, group, active, metrics).await? else {
             return Ok(None);
         };
-        self.batch(frame, group, &selected, &schema_of(&self.columns), pool).map(Some)
+        let rows = self.batch(frame, group, &selected, &schema_of(&self.columns), pool)?;
+        thinned(self, rows, pool).map(Some)
     }
 
     /// Selects the rows that pass the conditions, and loads their columns.
