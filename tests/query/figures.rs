@@ -194,6 +194,32 @@ fn each_peer_is_one_node_and_its_search_finds_its_calls() {
 }
 
 #[test]
+fn a_peer_is_named_by_the_first_attribute_that_has_a_name() {
+    let trace = |number: u64| {
+        let call = || Step::new(1, "web", "call", CLIENT);
+        vec![
+            Step::new(0, "web", "GET /", SERVER),
+            call().with("server.address", ""),
+            call().with("server.address", "").with("net.peer.name", "pay.example"),
+            call().with("server.address", "pay.example").with("net.peer.name", "proxy"),
+            call().with("url.full", format!("https://pay.example/{number}")),
+            call().with("server.address", "cache").with("db.system", "redis"),
+            call().with("server.address", "cache").with("db.system.name", "redis").failing(true),
+        ]
+    };
+    let shop = shop_with((0..30).map(trace).collect());
+    let statement = "SELECT server, calls, errors, p50_nanos FROM dependency_graph() ORDER BY 1";
+    let expected = json!([
+        {"server": "cache", "calls": 60, "errors": 30, "p50_nanos": 3 * MILLI},
+        {"server": "pay.example", "calls": 90, "errors": 0, "p50_nanos": 3 * MILLI},
+    ]);
+    for place in ["live", "flushed"] {
+        assert_eq!(Value::from(rows(&shop, statement)), expected, "{place}");
+        shop.client().flush();
+    }
+}
+
+#[test]
 fn the_graph_of_one_service_has_its_edges_of_the_whole_graph() {
     // Only these traces show that the host `mail` is a service.
     let of_others = |number: u64| {

@@ -1,6 +1,12 @@
 //! Finds the client spans of `dependency_graph()`. The `server` of each is the text of its address.
 
-use arrow::{buffer::BooleanBuffer, record_batch::RecordBatch};
+use std::sync::Arc;
+
+use arrow::{
+    array::{ArrayRef, BooleanArray, Int32Array, Int64Array, StringArray, UInt32Array},
+    buffer::BooleanBuffer,
+    record_batch::{RecordBatch, RecordBatchOptions},
+};
 use skein_base::{
     error::Result,
     memory::{Pool, Reservation},
@@ -11,13 +17,12 @@ use skein_source::{
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
-use skein_summary::calls::{ServiceCodes, peer_needs, peers_of};
+use skein_summary::calls::{Connection, PeerSpan, PeerSpans, ServiceCodes, peer_needs, peers_of};
 use skein_traceql::Status;
 
 use super::{
-    call_rows::{CallRow, batch_of, needs_times},
-    calls::{SPAN_TIMES, SpanTimes},
-    columns::{SAMPLE_RATE, weight_of},
+    arrays::{dictionary, only_used},
+    columns::{Content, Selection, schema_of},
     dependencies::thinned,
     scan::SqlScan,
 };
@@ -31,11 +36,9 @@ pub(super) async fn peer_calls(
     pool: &Pool,
 ) -> Result<Option<RecordBatch>> {
     let source = scan.sources.sources().await?[unit.source].clone();
-    let (mut needs, mut expected) = (peer_needs(&source), scan.needs(&source, unit.group));
-    [Column::Service, Column::StatusCode, SAMPLE_RATE].into_iter().for_each(|it| needs.add(it));
-    if needs_times(&scan.columns) {
-        SPAN_TIMES.into_iter().for_each(|column| needs.add(column));
-    }
+    let mut needs = peer_needs(&source);
+    scan.columns.iter().for_each(|column| column.add_needs(&mut needs, &source));
+    let mut expected = scan.needs(&source, unit.group);
     expected.add_all(&needs);
     let Some((mut frame, active)) = scan.frame_of(source, unit, expected, metrics, pool).await?
     else {
@@ -48,29 +51,53 @@ pub(super) async fn peer_calls(
         return Ok(None);
     }
     frame.load(&needs, metrics).await?;
-    let calls = calls_in(scan, &frame, &chosen)?;
+    let calls = calls_in(scan, &frame, unit.group, &chosen)?;
     let calls = Reservation::new("rows of a SQL scan", pool).attach(calls)?;
     thinned(scan, calls, pool).map(Some)
 }
 
-fn calls_in(scan: &SqlScan, frame: &Frame, chosen: &BooleanBuffer) -> Result<RecordBatch> {
-    let (peers, services) = (peers_of(frame, chosen)?, ServiceCodes::of(frame)?);
-    frame.hold(size_of_val(&*peers) + peers.len() * size_of::<CallRow<'_>>())?;
-    let statuses = frame.small_ints(Column::StatusCode)?;
-    let times = needs_times(&scan.columns).then(|| SpanTimes::of(frame)).transpose()?;
-    let rates = frame.has(SAMPLE_RATE).then(|| frame.ints(SAMPLE_RATE)).transpose()?;
-    let mut calls = Vec::with_capacity(peers.len());
-    for peer in &peers {
-        let Some(client) = services.code(peer.row) else { continue };
-        calls.push(CallRow {
-            client: &services.names[client as usize],
-            server: &peer.name,
-            connection: peer.connection,
-            failed: status_of(statuses.value(peer.row)) == Status::Error,
-            duration_nanos: times.as_ref().and_then(|times| times.duration(peer.row)),
-            wait_nanos: None,
-            weight: weight_of(rates, peer.row),
+fn calls_in(
+    scan: &SqlScan,
+    frame: &Frame,
+    group: usize,
+    chosen: &BooleanBuffer,
+) -> Result<RecordBatch> {
+    let services = ServiceCodes::of(frame)?;
+    let PeerSpans { spans, peers } = peers_of(frame, &services, chosen)?;
+    frame.hold(spans.len() * (size_of::<PeerSpan>() + size_of::<u32>()))?;
+    let rows = UInt32Array::from_iter_values(spans.iter().map(|span| span.row));
+    let selection = Selection::of(Some(rows));
+    let mut arrays: Vec<ArrayRef> = Vec::new();
+    for column in &scan.columns {
+        arrays.push(match &column.content {
+            Content::CallClient => {
+                let keys = Int32Array::from_iter_values(spans.iter().map(|it| it.client as i32));
+                // The frame also has the services of deleted traces.
+                only_used(&dictionary(keys, StringArray::from_iter_values(services.names.iter()))?)?
+            }
+            Content::Service => {
+                let keys = Int32Array::from_iter_values(spans.iter().map(|it| it.peer as i32));
+                dictionary(keys, StringArray::from_iter_values(peers.iter().map(|it| &*it.name)))?
+            }
+            Content::CallConnection => {
+                let key_of = |span: &PeerSpan| {
+                    i32::from(peers[span.peer as usize].connection == Connection::Database)
+                };
+                let names = vec![Connection::Host.name(), Connection::Database.name()];
+                let keys = Int32Array::from_iter_values(spans.iter().map(key_of));
+                dictionary(keys, StringArray::from(names))?
+            }
+            Content::CallFailed => {
+                let statuses = frame.small_ints(Column::StatusCode)?;
+                let is_failed =
+                    |at: usize| status_of(statuses.value(spans[at].row as usize)) == Status::Error;
+                let failed = BooleanBuffer::collect_bool(spans.len(), is_failed);
+                Arc::new(BooleanArray::new(failed, None))
+            }
+            Content::CallWait => Arc::new(Int64Array::new_null(spans.len())),
+            _ => column.values(frame, group, &selection)?,
         });
     }
-    batch_of(&scan.columns, &calls)
+    let options = RecordBatchOptions::new().with_row_count(Some(spans.len()));
+    Ok(RecordBatch::try_new_with_options(schema_of(&scan.columns), arrays, &options)?)
 }

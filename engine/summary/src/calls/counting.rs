@@ -16,8 +16,8 @@ use skein_spans::{TraceId, schema::Column};
 use skein_traceql::{Kind, Status};
 
 use super::{
-    Connection, Edge, FrameLinks, GroupCalls, LinkTarget, SECOND_NANOS, ServiceCodes, SpanKey,
-    SpanLink, StoredLink, TraceTimes, peer_needs, peers_of,
+    Connection, Edge, FrameLinks, GroupCalls, LinkTarget, Peer, PeerSpans, SECOND_NANOS,
+    ServiceCodes, SpanKey, SpanLink, StoredLink, TraceTimes, peer_needs, peers_of,
 };
 
 /// The most edges of one connection in a row group.
@@ -192,14 +192,17 @@ impl<'a> Spans<'a> {
 
     /// Returns the calls to peers together with `counts`, in order.
     fn edges(&self, visible: &BooleanBuffer, counts: Counts) -> Result<Vec<(Edge, u64)>> {
-        let mut to_peers: HashMap<Edge, u64> = HashMap::new();
-        for peer in peers_of(self.frame, visible)? {
-            let Some(client) = self.services.code(peer.row) else { continue };
-            let (client, failed) = (self.name(client), self.failed(peer.row));
-            let edge = Edge { connection: peer.connection, client, server: peer.name, failed };
-            *to_peers.entry(edge).or_default() += 1;
+        let PeerSpans { spans, peers } = peers_of(self.frame, &self.services, visible)?;
+        let mut to_peers: HashMap<(u32, u32, bool), u64> = HashMap::new();
+        for span in spans {
+            let failed = self.failed(span.row as usize);
+            *to_peers.entry((span.client, span.peer, failed)).or_default() += 1;
         }
-        let mut edges: Vec<(Edge, u64)> = to_peers.into_iter().collect();
+        let mut edges: Vec<(Edge, u64)> = Vec::with_capacity(to_peers.len() + counts.len());
+        for ((client, peer, failed), count) in to_peers {
+            let Peer { name: server, connection } = peers[peer as usize].clone();
+            edges.push((Edge { connection, client: self.name(client), server, failed }, count));
+        }
         for ((connection, client, server, failed), count) in counts {
             let (client, server) = (self.name(client), self.name(server));
             edges.push((Edge { connection, client, server, failed }, count));

@@ -32,7 +32,7 @@ pub use self::{
     counting::{call_needs, target_needs, targets_in},
     format::{CallDirectory, decode_chunk, encode_chunk},
     links::{FrameLinks, SpanLink},
-    peers::{Address, Peer, Role, peer_needs, peers_of},
+    peers::{Address, Peer, PeerSpan, PeerSpans, Role, peer_needs, peers_of},
     services::ServiceCodes,
     totals::{ChunkTotal, decode_totals, encode_totals},
 };

@@ -6,6 +6,7 @@
 
 use std::{
     fmt::{self, Write as _},
+    hash::Hash,
     sync::Arc,
 };
 
@@ -23,7 +24,11 @@ use skein_eval::{
     vector::{Vector, kind_of, status_of},
 };
 use skein_source::SourceRef;
-use skein_spans::{read::Typed, schema::Column, value::Value};
+use skein_spans::{
+    read::{Texts, Typed},
+    schema::Column,
+    value::Value,
+};
 use skein_traceql::{AttributeScope, FieldRef, Kind, Status};
 
 use super::{Connection, ServiceCodes};
@@ -108,14 +113,33 @@ impl fmt::Display for Address<'_> {
     }
 }
 
-/// The peer of the client span in `row`.
-#[derive(Debug)]
+/// A peer, as client spans describe it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub struct Peer {
-    pub row: usize,
     /// The text of an [`Address`].
     pub name: Arc<str>,
     pub connection: Connection,
+}
+
+/// A span that has a peer.
+#[derive(Debug, Clone, Copy)]
+pub struct PeerSpan {
+    /// Its row in the frame.
+    pub row: u32,
+    /// The [code](ServiceCodes::code) of its service.
+    pub client: u32,
+    /// The position of its peer in [`PeerSpans::peers`].
+    pub peer: u32,
+}
+
+/// The spans of a frame that have a peer.
+#[derive(Debug)]
+pub struct PeerSpans {
+    /// The spans, in no order. An answered span is listed once for each answer.
+    pub spans: Vec<PeerSpan>,
+    /// Their distinct peers.
+    pub peers: Vec<Peer>,
 }
 
 fn field_of(key: &str) -> FieldRef {
@@ -176,6 +200,38 @@ impl Port<'_> {
     }
 }
 
+/// Distinct values, numbered in the order of their first use.
+struct Distinct<T> {
+    values: Vec<T>,
+    numbers: HashMap<T, u32>,
+}
+
+impl<T: Clone + Eq + Hash> Distinct<T> {
+    fn new() -> Self {
+        Self { values: Vec::new(), numbers: HashMap::new() }
+    }
+
+    fn number_of(&mut self, value: T) -> u32 {
+        let values = &mut self.values;
+        *self.numbers.entry(value).or_insert_with_key(|value| {
+            values.push(value.clone());
+            values.len() as u32 - 1
+        })
+    }
+}
+
+/// An attribute, and the name that it gives to a peer.
+type Naming<'a> = (&'static str, &'a str);
+
+/// A span that may have a peer.
+#[derive(Debug, Clone, Copy)]
+struct Client {
+    row: usize,
+    role: Role,
+    /// The code of the service that has answered.
+    callee: Option<u32>,
+}
+
 /// The attributes that name peers, in their order of precedence.
 struct Attributes {
     names: Vec<Attribute>,
@@ -209,14 +265,42 @@ impl Attributes {
         present.fold(BooleanBuffer::new_unset(rows), |all, it| &all | &it.exists)
     }
 
-    /// Returns the first attribute that names the peer and is `wanted`, and the name.
-    fn first(
-        &self,
-        row: usize,
+    /// Finds for each of `clients` the first attribute that names its peer and is `wanted`. Returns their
+    /// numbers in `namings`.
+    fn first<'a>(
+        &'a self,
+        clients: &[Client],
         wanted: impl Fn(TargetForm) -> bool,
-    ) -> Option<(&'static str, &str)> {
-        let mut present = self.names.iter().filter(|it| it.exists.value(row) && wanted(it.form));
-        present.find_map(|it| Some((it.key, it.form.name(text_of(&it.values, row)?)?)))
+        namings: &mut Distinct<Naming<'a>>,
+    ) -> Vec<Option<u32>> {
+        let mut numbers: Vec<Option<u32>> = vec![None; clients.len()];
+        for attribute in self.names.iter().filter(|it| wanted(it.form)) {
+            let mut number_of = |row: usize| -> Option<u32> {
+                let name = attribute.form.name(text_of(&attribute.values, row)?)?;
+                Some(namings.number_of((attribute.key, name)))
+            };
+            let dictionary = match &attribute.values {
+                Vector::Typed(Typed::Text(Texts::Dictionary(dictionary, _))) => Some(dictionary),
+                _ => None,
+            };
+            let mut by_key: Vec<Option<u32>> =
+                vec![None; dictionary.map_or(0, |it| it.values().len())];
+            for (number, &Client { row, .. }) in numbers.iter_mut().zip(clients) {
+                if number.is_some() || !attribute.exists.value(row) {
+                    continue;
+                }
+                let Some(dictionary) = dictionary else {
+                    *number = number_of(row);
+                    continue;
+                };
+                let known = &mut by_key[dictionary.keys().value(row) as usize];
+                if known.is_none() {
+                    *known = number_of(row);
+                }
+                *number = *known;
+            }
+        }
+        numbers
     }
 
     /// Returns the attribute with the port, and its value.
@@ -264,8 +348,10 @@ struct Trees<'a> {
     kinds: &'a [i32],
     distances: &'a [i32],
     statuses: &'a [i32],
-    services: ServiceCodes,
+    services: &'a ServiceCodes,
     attributes: Attributes,
+    /// The spans whose parent is of another service.
+    is_called: BooleanBuffer,
     has_database_system: BooleanBuffer,
     has_url: BooleanBuffer,
 }
@@ -280,7 +366,7 @@ impl Trees<'_> {
     }
 
     fn is_database_call(&self, row: usize) -> bool {
-        self.is_client(row) && self.has_database_system.value(row)
+        self.is_client(row) & self.has_database_system.value(row)
     }
 
     /// Returns what lies below each span, and the number of its children.
@@ -292,11 +378,11 @@ impl Trees<'_> {
             let own = all[row].0;
             let (above, children) = &mut all[parent];
             *children += 1;
-            above.callee |= own.callee
-                || kind_of(self.kinds[row]) == Kind::Server
-                || self.services.caller(self.distances, row).is_some();
-            above.database_call |= own.database_call || self.is_database_call(row);
-            above.http_call |= own.http_call || (self.is_client(row) && self.has_url.value(row));
+            // Without branches, because the processor cannot predict the kinds of spans.
+            let is_server = kind_of(self.kinds[row]) == Kind::Server;
+            above.callee |= own.callee | is_server | self.is_called.value(row);
+            above.database_call |= own.database_call | self.is_database_call(row);
+            above.http_call |= own.http_call | (self.is_client(row) & self.has_url.value(row));
         }
         all
     }
@@ -315,7 +401,7 @@ impl Trees<'_> {
         kind_of(self.kinds[row]) == Kind::Unspecified
             && children == 1
             && self.parent(row).is_some()
-            && self.services.caller(self.distances, row).is_none()
+            && !self.is_called.value(row)
     }
 
     /// Returns the failed internal spans that name a host, such as `tcp.connect`, unless a client span
@@ -345,64 +431,81 @@ impl Trees<'_> {
         sockets
     }
 
-    /// Returns the client spans among `chosen`, each with its role and the service that has answered.
-    fn clients(&self, chosen: &BooleanBuffer) -> Vec<(usize, Role, &str)> {
+    /// Returns the client spans and the refusals among `chosen`.
+    fn clients(&self, chosen: &BooleanBuffer) -> Vec<Client> {
         let below = self.below();
         let mut is_answered = vec![false; below.len()];
         let mut clients = Vec::new();
-        for row in chosen.set_indices() {
-            if let Some(parent) = self.services.caller(self.distances, row)
+        let called = chosen & &self.is_called;
+        for row in called.set_indices() {
+            if let Some(parent) = self.parent(row)
                 && (self.is_client(parent) || self.is_wrapper(parent, below[parent].1))
-                && let Some(callee) = self.services.code(row)
             {
                 is_answered[parent] = true;
-                let callee = self.services.names[callee as usize].as_str();
-                clients.push((parent, Role::Answered, callee));
+                let callee = self.services.code(row);
+                clients.push(Client { row: parent, role: Role::Answered, callee });
             }
         }
-        for row in chosen.set_indices().filter(|&row| self.is_client(row) && !is_answered[row]) {
-            clients.push((row, self.role(row, below[row].0), ""));
+        let is_unanswered = |row: usize| self.is_client(row) & !is_answered[row];
+        let unanswered = chosen & &BooleanBuffer::collect_bool(below.len(), is_unanswered);
+        for row in unanswered.set_indices() {
+            clients.push(Client { row, role: self.role(row, below[row].0), callee: None });
         }
-        clients.extend(self.refusals(chosen).into_iter().map(|row| (row, Role::Refused, "")));
+        for row in self.refusals(chosen) {
+            clients.push(Client { row, role: Role::Refused, callee: None });
+        }
         clients
     }
 }
 
-/// Returns the peers of the `chosen` spans, which must be whole traces. Errors: `Data`, `Internal`,
-/// `Exhausted`.
-pub fn peers_of(frame: &Frame, chosen: &BooleanBuffer) -> Result<Vec<Peer>> {
+/// Returns those of the `chosen` spans that have a service and a peer. `chosen` must be whole traces, and
+/// `services` those of `frame`. Errors: `Data`, `Internal`, `Exhausted`.
+pub fn peers_of(
+    frame: &Frame,
+    services: &ServiceCodes,
+    chosen: &BooleanBuffer,
+) -> Result<PeerSpans> {
     let attributes = Attributes::of(frame)?;
+    let distances: &[i32] = frame.small_ints(Column::ParentDistance)?.values();
+    let is_called = |row: usize| services.caller(distances, row).is_some();
     let trees = Trees {
         kinds: frame.small_ints(Column::Kind)?.values(),
-        distances: frame.small_ints(Column::ParentDistance)?.values(),
+        distances,
         statuses: frame.small_ints(Column::StatusCode)?.values(),
-        services: ServiceCodes::of(frame)?,
+        services,
+        is_called: BooleanBuffer::collect_bool(frame.len(), is_called),
         has_database_system: attributes.rows_with(&DATABASE_SYSTEM, frame.len()),
         has_url: attributes.rows_with(&URL, frame.len()),
         attributes,
     };
-    // Thousands of spans share an address, so its text is written only once.
-    let mut texts: HashMap<_, Arc<str>> = HashMap::new();
-    let mut peers = Vec::new();
-    for (row, role, callee) in trees.clients(chosen) {
-        let naming = trees.attributes.first(row, |_| true);
-        if naming.is_none() && role != Role::Answered {
-            continue;
-        }
-        let (key, name) = naming.unwrap_or_default();
-        let system = trees.attributes.first(row, |form| form == TargetForm::Database);
-        let system = system.map_or("", |it| it.1);
-        let port = trees.attributes.port(row, key);
-        let text = texts.entry((role, key, name, system, callee, port)).or_insert_with(|| {
+    Ok(with_peers(&trees.clients(chosen), &trees.attributes, services))
+}
+
+/// Returns those of `clients` that have a service and a peer.
+fn with_peers(clients: &[Client], attributes: &Attributes, services: &ServiceCodes) -> PeerSpans {
+    let mut namings: Distinct<Naming<'_>> = Distinct::new();
+    let names = attributes.first(clients, |_| true, &mut namings);
+    let systems = attributes.first(clients, |form| form == TargetForm::Database, &mut namings);
+    let naming_of = |number: Option<u32>| number.map_or(("", ""), |it| namings.values[it as usize]);
+    // Thousands of spans share an address, so it is found by numbers, and its text is written only once.
+    let mut known: HashMap<_, u32> = HashMap::new();
+    let mut peers: Distinct<Peer> = Distinct::new();
+    let mut spans = Vec::with_capacity(clients.len());
+    for (at, &Client { row, role, callee }) in clients.iter().enumerate() {
+        let has_peer = names[at].is_some() || role == Role::Answered;
+        let Some(client) = services.code(row).filter(|_| has_peer) else { continue };
+        let (key, name) = naming_of(names[at]);
+        let port = attributes.port(row, key);
+        let peer = known.entry((role, names[at], systems[at], callee, port)).or_insert_with(|| {
             let (port_key, port) = port.map(|it| (it.0, it.1.literal())).unwrap_or_default();
+            let (_, system) = naming_of(systems[at]);
+            let callee = callee.map_or("", |code| services.names[code as usize].as_str());
             let address = Address { role, key, port_key, port: &port, system, callee, name };
-            Arc::from(address.to_string())
+            let connection =
+                if system.is_empty() { Connection::Host } else { Connection::Database };
+            peers.number_of(Peer { name: Arc::from(address.to_string()), connection })
         });
-        peers.push(Peer {
-            row,
-            name: Arc::clone(text),
-            connection: if system.is_empty() { Connection::Host } else { Connection::Database },
-        });
+        spans.push(PeerSpan { row: row as u32, client, peer: *peer });
     }
-    Ok(peers)
+    PeerSpans { spans, peers: peers.values }
 }
