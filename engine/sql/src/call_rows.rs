@@ -3,18 +3,15 @@
 use std::sync::Arc;
 
 use arrow::{
-    array::{ArrayRef, BooleanArray, Float64Array, Int32Array, Int64Array, StringArray},
+    array::{ArrayRef, BooleanArray, DictionaryArray, Float64Array, Int64Array},
+    datatypes::Int32Type,
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use hashbrown::HashMap;
 use skein_base::error::{Error, Result};
 use skein_summary::calls::Connection;
 use skein_traceql::{FieldRef, Intrinsic};
 
-use super::{
-    arrays::dictionary,
-    columns::{Content, SqlColumn, schema_of},
-};
+use super::columns::{Content, SqlColumn, schema_of};
 
 /// A row that stands for `weight` calls.
 pub(super) struct CallRow<'a> {
@@ -38,11 +35,11 @@ pub(super) fn batch_of(columns: &[SqlColumn], calls: &[CallRow<'_>]) -> Result<R
     for column in columns {
         let calls = calls.iter();
         arrays.push(match &column.content {
-            Content::CallClient => texts(calls.map(|it| it.client))?,
-            Content::Service => texts(calls.map(|it| it.server))?,
-            Content::CallConnection => texts(calls.map(|it| it.connection.name()))?,
+            Content::CallClient => texts(calls.map(|it| it.client)),
+            Content::Service => texts(calls.map(|it| it.server)),
+            Content::CallConnection => texts(calls.map(|it| it.connection.name())),
             Content::CallFailed => {
-                Arc::new(BooleanArray::new(calls.map(|it| it.failed).collect(), None))
+                Arc::new(BooleanArray::from_iter(calls.map(|it| Some(it.failed))))
             }
             Content::CallWait => Arc::new(Int64Array::from_iter(calls.map(|it| it.wait_nanos))),
             Content::Weight => Arc::new(Float64Array::from_iter_values(calls.map(|it| it.weight))),
@@ -56,40 +53,6 @@ pub(super) fn batch_of(columns: &[SqlColumn], calls: &[CallRow<'_>]) -> Result<R
     Ok(RecordBatch::try_new_with_options(schema_of(columns), arrays, &options)?)
 }
 
-/// Returns a dictionary that has each text once.
-fn texts<'a>(values: impl Iterator<Item = &'a str>) -> Result<ArrayRef> {
-    // Thousands of calls borrow the same text, and its place in memory is cheaper to hash.
-    let mut by_place: HashMap<(usize, usize), i32> = HashMap::new();
-    let mut by_text: HashMap<&'a str, i32> = HashMap::new();
-    let mut entries: Vec<&'a str> = Vec::new();
-    let mut keys: Vec<i32> = Vec::with_capacity(values.size_hint().0);
-    for text in values {
-        let key = by_place.entry((text.as_ptr().addr(), text.len())).or_insert_with(|| {
-            *by_text.entry(text).or_insert_with(|| {
-                entries.push(text);
-                entries.len() as i32 - 1
-            })
-        });
-        keys.push(*key);
-    }
-    dictionary(Int32Array::from(keys), StringArray::from_iter_values(entries))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use arrow::{array::AsArray, datatypes::Int32Type};
-
-    use super::*;
-
-    #[test]
-    fn equal_texts_share_an_entry_wherever_they_lie() {
-        let text = "cartcart";
-        let values = [&text[..4], &text[..3], &text[4..], "", &text[..4]];
-        let array = texts(values.into_iter()).unwrap();
-        let array = array.as_dictionary::<Int32Type>();
-        assert_eq!(array.keys(), &Int32Array::from(vec![0, 1, 0, 2, 0]));
-        let entries = StringArray::from(vec!["cart", "car", ""]);
-        assert_eq!(array.values().as_string::<i32>(), &entries);
-    }
+fn texts<'a>(values: impl Iterator<Item = &'a str>) -> ArrayRef {
+    Arc::new(values.collect::<DictionaryArray<Int32Type>>())
 }
