@@ -220,6 +220,26 @@ fn a_peer_is_named_by_the_first_attribute_that_has_a_name() {
 }
 
 #[test]
+fn a_client_span_around_a_request_with_a_url_is_no_call() {
+    let trace = |number: u64| {
+        let request = Step::new(2, "web", "GET", CLIENT).with("server.address", "pay.example");
+        vec![
+            Step::new(0, "web", "GET /", SERVER),
+            Step::new(1, "web", "charge", CLIENT).with("server.address", "sdk.example"),
+            if number < 20 { request.with("url.full", "https://proxy.example/") } else { request },
+        ]
+    };
+    let shop = shop_with((0..30).map(trace).collect());
+    let expected =
+        json!([{"server": "pay.example", "calls": 30}, {"server": "sdk.example", "calls": 10}]);
+    for place in ["live", "flushed"] {
+        let edges = rows(&shop, "SELECT server, calls FROM dependency_graph() ORDER BY 1");
+        assert_eq!(Value::from(edges), expected, "{place}");
+        shop.client().flush();
+    }
+}
+
+#[test]
 fn the_graph_of_one_service_has_its_edges_of_the_whole_graph() {
     // Only these traces show that the host `mail` is a service.
     let of_others = |number: u64| {

@@ -11,13 +11,17 @@ use skein_base::{
     error::Result,
     memory::{Pool, Reservation},
 };
+use skein_blocks::open_block::OpenBlock;
 use skein_eval::{Frame, vector::status_of};
 use skein_source::{
     set::ScanUnit,
     stats::{Pruned, ScanMetrics},
 };
 use skein_spans::schema::Column;
-use skein_summary::calls::{Connection, PeerSpan, PeerSpans, ServiceCodes, peer_needs, peers_of};
+use skein_summary::calls::{
+    Connection, PeerSpan, PeerSpans, ServiceCodes, lacks_urls, peer_needs, peer_needs_without_urls,
+    peers_of,
+};
 use skein_traceql::Status;
 
 use super::{
@@ -36,7 +40,11 @@ pub(super) async fn peer_calls(
     pool: &Pool,
 ) -> Result<Option<RecordBatch>> {
     let source = scan.sources.sources().await?[unit.source].clone();
-    let mut needs = peer_needs(&source);
+    // Elsewhere, presence costs as much as the values, or these may take a second request.
+    let defers_urls =
+        matches!(source.block(), Some(OpenBlock::Native(_))) && source.bytes_per_wait() == 0;
+    let mut needs =
+        if defers_urls { peer_needs_without_urls(&source) } else { peer_needs(&source) };
     scan.columns.iter().for_each(|column| column.add_needs(&mut needs, &source));
     let mut expected = scan.needs(&source, unit.group);
     expected.add_all(&needs);
@@ -51,6 +59,10 @@ pub(super) async fn peer_calls(
         return Ok(None);
     }
     frame.load(&needs, metrics).await?;
+    if lacks_urls(&frame)? {
+        let with_urls = peer_needs(frame.source());
+        frame.load(&with_urls, metrics).await?;
+    }
     let calls = calls_in(scan, &frame, unit.group, &chosen)?;
     let calls = Reservation::new("rows of a SQL scan", pool).attach(calls)?;
     thinned(scan, calls, pool).map(Some)

@@ -11,6 +11,7 @@
 //! | module | job |
 //! |---|---|
 //! | `services`, `links`, `peers` | the definition of a call, which scans use too |
+//! | `urls` | tells a scan whether it must decode URLs |
 //! | `counting` | counts the calls of a frame |
 //! | `format` | the stored form |
 //! | `totals` | the sum of each chunk, for long time ranges |
@@ -21,6 +22,7 @@ mod links;
 mod peers;
 mod services;
 mod totals;
+mod urls;
 
 use std::{ops::Range, sync::Arc};
 
@@ -35,6 +37,7 @@ pub use self::{
     peers::{Address, Peer, PeerSpan, PeerSpans, Role, peer_needs, peers_of},
     services::ServiceCodes,
     totals::{ChunkTotal, decode_totals, encode_totals},
+    urls::{lacks_urls, peer_needs_without_urls},
 };
 
 const SECOND_NANOS: u64 = 1_000_000_000;

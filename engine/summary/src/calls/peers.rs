@@ -31,7 +31,7 @@ use skein_spans::{
 };
 use skein_traceql::{AttributeScope, FieldRef, Kind, Status};
 
-use super::{Connection, ServiceCodes};
+use super::{Connection, ServiceCodes, urls::rows_with_unread};
 
 const SEPARATOR: char = '\u{1f}';
 
@@ -142,7 +142,7 @@ pub struct PeerSpans {
     pub peers: Vec<Peer>,
 }
 
-fn field_of(key: &str) -> FieldRef {
+pub(super) fn field_of(key: &str) -> FieldRef {
     FieldRef::Attribute { scope: AttributeScope::Span, name: key.to_owned() }
 }
 
@@ -160,12 +160,13 @@ pub fn peer_needs(source: &SourceRef) -> ColumnNeeds {
 struct Attribute {
     key: &'static str,
     form: TargetForm,
+    /// Nil for [URLs](super::urls) that are not needed.
     values: Vector,
     exists: BooleanBuffer,
 }
 
 /// Returns the value of `row` if it is a string. Unlike [`Vector::get`], this does not copy it.
-fn text_of(vector: &Vector, row: usize) -> Option<&str> {
+pub(super) fn text_of(vector: &Vector, row: usize) -> Option<&str> {
     let value = match vector {
         Vector::Typed(Typed::Text(texts)) => return texts.get(row),
         Vector::Text(texts, _) => return Some(texts.get(row).unwrap_or_default()),
@@ -243,8 +244,12 @@ impl Attributes {
         let read = |keys: Vec<(&'static str, TargetForm)>| -> Result<Vec<Attribute>> {
             let mut present = Vec::new();
             for (key, form) in keys {
-                let values = frame.vector(&field_of(key))?;
-                let exists = values.exists();
+                let unread = rows_with_unread(frame, key).filter(|_| form == TargetForm::Url);
+                let values = match unread {
+                    Some(_) => Vector::Const(Value::Nil, frame.len()),
+                    None => frame.vector(&field_of(key))?,
+                };
+                let exists = unread.unwrap_or_else(|| values.exists());
                 if exists.count_set_bits() > 0 {
                     present.push(Attribute { key, form, values, exists });
                 }
