@@ -1,13 +1,13 @@
 //! Drops the calls of a row group that the edges of one service do not depend on.
 //!
 //! The names of peers and the searches depend on which services exist, and on which addresses each of
-//! them calls. One call is enough to show that. The numbers of the other edges are wrong afterwards, so
-//! the window function leaves these edges out.
+//! them calls. One call is enough to show that, and it needs no times. The numbers of the other edges are
+//! wrong afterwards, so the window function leaves these edges out.
 
 use arrow::{
-    array::{BooleanArray, StringArray},
+    array::{ArrayRef, BooleanArray, StringArray},
     buffer::BooleanBuffer,
-    compute::filter_record_batch,
+    compute::{filter_record_batch, nullif},
     record_batch::RecordBatch,
 };
 use hashbrown::HashSet;
@@ -20,6 +20,7 @@ use skein_spans::read::Texts;
 use skein_summary::calls::{Address, Role};
 
 use crate::{
+    call_rows::needs_times,
     columns::Content,
     scan::{SpanRows, SqlScan},
 };
@@ -47,11 +48,15 @@ pub(crate) fn thinned(scan: &SqlScan, calls: RecordBatch, pool: &Pool) -> Result
         let address = Address::parse(name).filter(|_| has_addresses);
         address.map_or(name == service, |address| may_lead_to(&address, service))
     });
+    let keys_of = |row: usize| (clients.keys().value(row), servers.keys().value(row));
+    let is_other = BooleanBuffer::collect_bool(calls.num_rows(), |row| {
+        let (client, server) = keys_of(row);
+        !is_own_client[client as usize] && !is_own_server[server as usize]
+    });
     let mut seen: HashSet<(i32, i32)> = HashSet::new();
     let kept = BooleanBuffer::collect_bool(calls.num_rows(), |row| {
-        let client = clients.keys().value(row);
-        let server = servers.keys().value(row);
-        if is_own_client[client as usize] || is_own_server[server as usize] {
+        let (client, server) = keys_of(row);
+        if !is_other.value(row) {
             true
         } else if has_addresses {
             seen.insert((client, server))
@@ -59,9 +64,21 @@ pub(crate) fn thinned(scan: &SqlScan, calls: RecordBatch, pool: &Pool) -> Result
             seen.insert((client, ANY)) | seen.insert((ANY, server))
         }
     });
+    let calls = without_times(scan, calls, &BooleanArray::new(is_other, None))?;
     let kept = filter_record_batch(&calls, &BooleanArray::new(kept, None))?;
     drop(calls);
     Reservation::new("rows of a SQL scan", pool).attach(kept)
+}
+
+/// Removes the durations and waits of `rows`. Each of their edges would get sketches and percentiles.
+fn without_times(scan: &SqlScan, calls: RecordBatch, rows: &BooleanArray) -> Result<RecordBatch> {
+    let mut arrays: Vec<ArrayRef> = calls.columns().to_vec();
+    for (column, values) in scan.columns.iter().zip(&mut arrays) {
+        if needs_times(std::slice::from_ref(column)) {
+            *values = nullif(values.as_ref(), rows)?;
+        }
+    }
+    Ok(RecordBatch::try_new(calls.schema(), arrays)?)
 }
 
 fn flags_of(names: &StringArray, test: impl Fn(&str) -> bool) -> Vec<bool> {
