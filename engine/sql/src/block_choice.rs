@@ -161,6 +161,9 @@ pub fn attributes_named_in(text: &str) -> Vec<SqlColumn> {
 
 /// Returns the needs of a statement, whose `plan` was made in `state`. Errors: `Invalid`.
 pub(super) fn needs_of(plan: &LogicalPlan, state: &SessionState) -> Result<Vec<BlockNeed>> {
+    if reads_only_graphs(plan) {
+        return needs_of_scans(plan);
+    }
     let spelled = spell_constants(plan.clone()).map_err(sql_error)?;
     if let Some(need) = need_of_one_table(&spelled, state) {
         return Ok(vec![need]);
@@ -168,6 +171,21 @@ pub(super) fn needs_of(plan: &LogicalPlan, state: &SessionState) -> Result<Vec<B
     let needs = needs_of_scans(&state.optimize(&spelled).map_err(sql_error)?)?;
     // Tools ask for the columns of a table with `LIMIT 0` or `WHERE 1 = 0`, which leave no scan.
     if needs.is_empty() { needs_of_scans(plan) } else { Ok(needs) }
+}
+
+/// Returns true if `plan` has scans, and all are those of service graphs. Their arguments alone choose
+/// their blocks, so their large plans need no optimiser.
+fn reads_only_graphs(plan: &LogicalPlan) -> bool {
+    let mut are_of_graphs: Vec<bool> = Vec::new();
+    let visited = plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            let provider = source_as_provider(&scan.source)?;
+            are_of_graphs
+                .push(provider.downcast_ref::<SqlTable>().is_some_and(SqlTable::has_calls));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    visited.is_ok() && !are_of_graphs.is_empty() && !are_of_graphs.contains(&false)
 }
 
 /// Returns the need of a plan that reads one table, and has its only filter right above it. Most

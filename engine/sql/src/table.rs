@@ -149,6 +149,11 @@ impl SqlTable {
         self.traces.is_some()
     }
 
+    /// Returns true if the rows are the calls of a service graph.
+    pub(super) fn has_calls(&self) -> bool {
+        matches!(self.rows, SpanRows::Calls | SpanRows::PeerCalls)
+    }
+
     /// Returns true if the rows are calls of language models.
     pub(super) fn has_llm_calls(&self) -> bool {
         self.rows == SpanRows::LlmCalls
@@ -216,7 +221,7 @@ impl SqlTable {
 
     /// Returns true if a scan can check `filter`. The calls that links make pass no conditions.
     fn can_check(&self, filter: &Expr, parts_max: usize) -> bool {
-        !matches!(self.rows, SpanRows::Calls | SpanRows::PeerCalls) && is_fit(filter, parts_max)
+        !self.has_calls() && is_fit(filter, parts_max)
     }
 
     /// Returns the conditions that a scan with `filters` checks. Errors: those of DataFusion.
