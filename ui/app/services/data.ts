@@ -3,9 +3,10 @@
 import type { Incident } from "../ask/analysis.ts";
 import { type Row, sql } from "../ask/api.ts";
 import { ERROR_RATIO, text, within } from "../ask/sql.ts";
-import { latestPart, volume } from "../ask/volume.ts";
+import { oneOf } from "../ask/traceql.ts";
+import { latestPart, MINUTE_MS, series, volume } from "../ask/volume.ts";
 import { isShared } from "../home/incident.ts";
-import { duration, type Range } from "../time.ts";
+import { duration, type Range, wholeSteps } from "../time.ts";
 
 export interface Pair {
   client: string;
@@ -41,18 +42,39 @@ export function graphStatement(query: string, range: Range, columns = `${COUNTS}
 }
 
 /** Returns all edges between services, and one more than the most edges to peers. Those of `service` come first. */
-function edgeRows(query: string, range: Range, columns: string, signal: AbortSignal, service?: string): Promise<Row[]> {
+function edgeRows(query: string, range: Range, columns: string, signal: AbortSignal, service?: string, where = "") {
   const isPeer = "connection_type IN ('database', 'virtual_node')";
   const own = service === undefined ? "" : `client = ${text(service)} DESC, `;
   const rank = `row_number() OVER (PARTITION BY ${isPeer} ORDER BY ${own}errors DESC, calls DESC, client, server) AS place`;
   const ranked = graphStatement(query, range, `${columns}, query, failed_query, ${rank}`);
-  return sql(`SELECT * FROM (${ranked}) WHERE NOT (${isPeer}) OR place <= ${PEERS_MAX + 1} ORDER BY 1, 2, 3`, signal);
+  return sql(
+    `SELECT * FROM (${ranked}${where}) WHERE NOT (${isPeer}) OR place <= ${PEERS_MAX + 1} ORDER BY 1, 2, 3`,
+    signal,
+  );
+}
+
+/** Returns the edges of `service`, or all edges if `pairsOf` needs them to tell one of its peers from a service. */
+async function edgeRowsAround(query: string, range: Range, columns: string, signal: AbortSignal, service: string) {
+  // The server skips the other edges only if the filter is directly on the function.
+  const where = ` WHERE client = ${text(service)} OR server = ${text(service)}`;
+  const rows = await edgeRows(query, range, columns, signal, service, where);
+  const services = servicesOf(rows);
+  const peers = [...new Set(rows.map(({ server }) => String(server)))].filter((name) => !services.has(name));
+  if (peers.length === 0) return rows;
+  const counts = series(
+    `{ resource.service.name =~ ${oneOf(peers)} } | count_over_time()`,
+    wholeSteps(range, MINUTE_MS),
+  );
+  const namesakes = await sql(`SELECT value FROM ${counts} WHERE value > 0`, signal);
+  return namesakes.length === 0 ? rows : edgeRows(query, range, columns, signal, service);
+}
+
+function servicesOf(rows: Row[]) {
+  return new Set(rows.flatMap((row) => (TYPES[String(row.connection_type)] ? row.client : [row.client, row.server])));
 }
 
 function pairsOf(rows: Row[]): Pair[] {
-  const services = new Set(
-    rows.flatMap((row) => (TYPES[String(row.connection_type)] ? row.client : [row.client, row.server])),
-  );
+  const services = servicesOf(rows);
   return rows.map((row): Pair => {
     const nanos = (column: string) => Number(row[`${column}_nanos`] ?? Number.NaN);
     const type = TYPES[String(row.connection_type)];
@@ -76,13 +98,19 @@ function pairsOf(rows: Row[]): Pair[] {
   });
 }
 
-/** All edges of the service map. `warning` says if some are missing, or if latencies cover only a part of the time. */
+/**
+ * The edges of the service map, or at least those of `service`. `warning` says if some are missing, or if latencies
+ * cover only a part of the time.
+ */
 export async function edgesOf(query: string, range: Range, signal: AbortSignal, service?: string) {
   const isSmall = Boolean(query) || service !== undefined;
   const counted = isSmall ? undefined : await volume(range, signal);
   const part = counted && counted.spans > SCANNED_MAX ? latestPart(counted, SCANNED_MAX) : undefined;
+  const columns = `${COUNTS}, ${LATENCIES}`;
   const [timed, totals] = await Promise.all([
-    edgeRows(query, part ?? range, `${COUNTS}, ${LATENCIES}`, signal, service),
+    service === undefined
+      ? edgeRows(query, part ?? range, columns, signal)
+      : edgeRowsAround(query, range, columns, signal, service),
     part && edgeRows(query, range, COUNTS, signal),
   ]);
   const edgeOf = (row: Row) => JSON.stringify([row.client, row.server, row.connection_type]);
