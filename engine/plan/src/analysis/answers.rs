@@ -3,7 +3,6 @@
 //! An answer is a function of its window and its sources, so it is reused while both stay the same.
 //! Spans that arrive for a much later time are not among these sources.
 
-use serde::{Deserialize, Serialize};
 use skein_base::{
     error::{Error, Result},
     time::Window,
@@ -18,18 +17,9 @@ use super::{
     times_of_changes,
 };
 
-/// An answer in the cache.
-#[derive(Serialize, Deserialize)]
-struct KeptAnswer {
-    changes: Changes,
-    /// The digest of its sources. None if it has also read older ones.
-    sources: Option<u64>,
-}
-
 /// The place of one window's answer in the cache.
 pub(super) struct AnswerSlot<'a> {
     cache: AnalysisCache<'a>,
-    window: Window,
     /// The digest of the sources that the window has now.
     sources: u64,
 }
@@ -39,21 +29,18 @@ impl<'a> AnswerSlot<'a> {
     pub(super) async fn of(analysis: &'a Analysis, window: Window) -> Result<Option<Self>> {
         let Some(cache) = AnalysisCache::of(&analysis.sources, window) else { return Ok(None) };
         let sources = digest_of_sources(&analysis.sources, times_of_changes(window)[0]).await?;
-        Ok(Some(Self { cache, window, sources }))
+        Ok(Some(Self { cache, sources }))
     }
 
-    /// Returns the kept answer if it serves the window.
+    /// Returns the answer for the same window and sources.
     pub(super) fn get(&self) -> Option<Changes> {
-        let kept: KeptAnswer = serde_json::from_slice(&self.cache.answer()?).ok()?;
-        let window = Window { start_seconds: kept.changes.start, end_seconds: kept.changes.end };
-        (window == self.window && kept.sources == Some(self.sources)).then_some(kept.changes)
+        serde_json::from_slice(&self.cache.answer(self.sources)?).ok()
     }
 
-    /// Keeps the answer for the window.
-    pub(super) fn put(&self, changes: &Changes, has_older_sources: bool) {
-        let sources = (!has_older_sources).then_some(self.sources);
-        if let Ok(encoded) = serde_json::to_vec(&KeptAnswer { changes: changes.clone(), sources }) {
-            self.cache.put_answer(&encoded);
+    /// Keeps an answer, which must depend on nothing but the window and the sources.
+    pub(super) fn put(&self, changes: &Changes) {
+        if let Ok(encoded) = serde_json::to_vec(changes) {
+            self.cache.put_answer(self.sources, &encoded);
         }
     }
 }
@@ -70,13 +57,22 @@ async fn digest_of_sources(set: &SourceSet, reach: Window) -> Result<u64> {
     for (name, source) in plan.live.iter().zip(sources) {
         let times = times_of(std::slice::from_ref(source));
         if times.is_some_and(|(start, _)| start <= reach.end_unix_nano()) {
-            live.push((name.id, &name.at, times));
+            live.push((name.id, &name.at));
         }
     }
-    let within = split.within(&Ranges::from_iter([Ranges::seconds_of(reach)]), None);
-    let traces: Vec<_> = within.iter().map(|&it| (split.ids()[it], split.spans(it))).collect();
+
+    // A log record changes a part without adding a span, so the version of its source counts too.
+    let mut parts = Vec::new();
+    for trace in split.within(&Ranges::from_iter([Ranges::seconds_of(reach)]), None) {
+        parts.extend(split.places(trace).map(|(source, rows)| (source.id, source.version, rows)));
+    }
+
     // The entry of a segment in the manifest can change under the same id.
     let segments = serde_json::to_vec(&set.indexed().map(|part| part.all_segments()))
         .map_err(|error| Error::internal("encoding index segments").with_source(error))?;
-    Ok(digest((live, &plan.blocks, segments, traces)))
+    // These decide which counts the rollup tables return.
+    let accounting = set
+        .indexed()
+        .map(|part| (&part.unaccounted, &part.intact_origins, part.expired_until_unix_nano));
+    Ok(digest((live, &plan.blocks, parts, segments, accounting)))
 }

@@ -103,13 +103,18 @@ impl<'a> AnalysisCache<'a> {
         self.put(if has_all_names { &slot.of_all } else { &slot.of_similar }, slot.version, counts);
     }
 
-    /// Returns the last answer for a window with as many minutes, unless traces were erased since.
-    pub(super) fn answer(&self) -> Option<Vec<u8>> {
-        self.get(&self.answer_name(), self.erasures.to_le_bytes())
+    /// Returns the answer for the window, if it was computed from sources with the digest `sources`.
+    pub(super) fn answer(&self, sources: u64) -> Option<Vec<u8>> {
+        self.get(&self.answer_name(), self.answer_version(sources))
     }
 
-    pub(super) fn put_answer(&self, answer: &[u8]) {
-        self.put(&self.answer_name(), self.erasures.to_le_bytes(), answer);
+    pub(super) fn put_answer(&self, sources: u64, answer: &[u8]) {
+        self.put(&self.answer_name(), self.answer_version(sources), answer);
+    }
+
+    fn answer_version(&self, sources: u64) -> Version {
+        let Window { start_seconds, end_seconds } = self.window;
+        digest((start_seconds, end_seconds, sources, self.erasures)).to_le_bytes()
     }
 
     /// The name has no time, so that the answers of a moving window replace each other.

@@ -186,8 +186,10 @@ impl Analysis {
             let found = Changes { start, downsampled_until, ..found };
             // The next analysis may have the memory that this one has lacked.
             let is_complete = !found.partial_history && !source.counter.is_degraded();
-            if let Some(slot) = slot.filter(|_| is_complete) {
-                slot.put(&found, source.extended.get().is_some());
+            // The slot would not notice a change in the older sources.
+            let has_older_sources = source.extended.get().is_some();
+            if let Some(slot) = slot.filter(|_| is_complete && !has_older_sources) {
+                slot.put(&found);
             }
             Ok(found)
         })
