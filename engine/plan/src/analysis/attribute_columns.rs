@@ -34,7 +34,12 @@ impl RowAttributes {
     ) -> Result<Self> {
         let mut reader = Reader { spans, keys, found: Vec::new() };
         reader.add_columns(batch, &schema.attributes, span_key)?;
-        reader.add_rest(binary_opt(batch, REST_NAME)?, span_key);
+        // A batch has either the whole rest, or a column for each of some keys.
+        for field in batch.schema_ref().fields() {
+            if field.name().starts_with(REST_NAME) {
+                reader.add_rest(binary_opt(batch, field.name())?, span_key);
+            }
+        }
         let messages = texts(batch, "status_message")?;
         for row in 0..batch.num_rows() {
             if let Some(message) = messages.get(row).filter(|message| !message.is_empty()) {
@@ -169,4 +174,54 @@ pub(super) fn encoded_attribute(
         AnyValue::Bool(truth) => spans.attribute(key, Value::Bool(truth)),
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use prost::Message;
+    use skein_base::time::Window;
+    use skein_changes::detection_keys;
+    use skein_source::{MemorySource, SourceRef, stats::ScanMetrics};
+    use skein_spans::{builder::SpanBuilder, schema::Column};
+    use skein_testkit::otlp::{self, attribute, text};
+
+    use super::*;
+    use crate::analysis::wanted::{Timing, Wanted};
+
+    #[test]
+    fn detection_reads_its_rare_keys_once_and_without_the_others() {
+        // Each span has a key of its own, so that no key gets a column.
+        let span = |id: u64| {
+            let mut span = otlp::span(u128::from(id).to_be_bytes(), 1, 0, "work", id, 1);
+            span.attributes.push(attribute(&format!("app.key{id}"), text("value")));
+            if id == 7 {
+                span.attributes.push(attribute("messaging.system", text("kafka")));
+                span.attributes.push(attribute("server.address", text("broker")));
+            }
+            span
+        };
+        let request = otlp::request("shop", (1..=1000).map(span).collect());
+        let mut builder = SpanBuilder::default();
+        skein_spans::otlp::decode::decode(&request.encode_to_vec(), &mut builder).unwrap();
+        let source: SourceRef = Arc::new(MemorySource::new(builder.snapshot()));
+
+        let timing = Timing::Overlap(Window { start_seconds: 0, end_seconds: 1 });
+        let wanted = Wanted { keys: Some(detection_keys()), ..Wanted::all(timing).unwrap() };
+        let (columns, events) = wanted.columns(&source);
+        assert!(source.schema().has(Column::Rest) && !columns.contains(&Column::Rest));
+
+        let metrics = ScanMetrics::default();
+        let read = source.read(0, &columns, &events, None, &metrics);
+        let batch = futures::executor::block_on(read).unwrap();
+        let mut spans = Spans::default();
+        let mut found = RowAttributes::of(&batch, source.schema(), None, &mut spans).unwrap().ids;
+        let mut expected = [("messaging.system", "kafka"), ("server.address", "broker")]
+            .map(|(key, value)| spans.attribute(Key::Span(key), Value::Text(value)));
+        found.sort_unstable();
+        expected.sort_unstable();
+        assert_eq!(found, expected);
+    }
 }

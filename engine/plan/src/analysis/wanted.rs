@@ -131,15 +131,18 @@ impl Wanted {
             Column::Attribute(at) => {
                 keys.contains(&Key::Span(&schema.attributes[at as usize].column.key))
             }
-            Column::Rest => keys.iter().any(
-                |key| matches!(key, Key::Span(it) if source.rest_may_have(RestScope::Span, it)),
-            ),
             _ => true,
         });
+        if let Some(at) = columns.iter().position(|it| *it == Column::Rest) {
+            columns.splice(at..=at, rest_columns(source, keys));
+        }
         events.retain(|column| match *column {
             EventColumn::Attribute(at) => {
                 keys.contains(&Key::Event(&schema.event_attributes[at as usize].column.key))
             }
+            EventColumn::Rest => keys.iter().any(
+                |key| matches!(key, Key::Event(it) if source.rest_may_have(RestScope::Event, it)),
+            ),
             _ => true,
         });
         (columns, events)
@@ -274,6 +277,20 @@ impl Wanted {
         let own = found.filter(|rows| first <= rows.start && rows.end <= end);
         Some(own.map(|rows| rows.start - first..rows.end - first).collect())
     }
+}
+
+/// Returns the columns for those span attributes of `keys` that have no column of their own. The whole
+/// rest may have thousands of other keys, and large values.
+fn rest_columns(source: &SourceRef, keys: &[Key<'_>]) -> Vec<Column> {
+    let mut needs = ColumnNeeds::default();
+    for key in keys {
+        if let Key::Span(name) = *key
+            && source.rest_may_have(RestScope::Span, name)
+        {
+            needs.add(source.rest_column(name));
+        }
+    }
+    needs.columns
 }
 
 /// Returns true if a slice has one of the times from `first` to `last`.
