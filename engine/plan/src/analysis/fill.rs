@@ -45,6 +45,13 @@ struct Resource {
     attributes: Vec<AttributeId>,
 }
 
+/// What the search has found out about a row, so that no column is read for it.
+#[derive(Clone, Copy)]
+struct RowFacts {
+    trace_id: TraceId,
+    matched: bool,
+}
+
 /// The table, with the resources that it has.
 #[derive(Default)]
 struct Table {
@@ -92,11 +99,15 @@ impl Filler {
         traces: &[KeptTrace],
         wanted: &Wanted,
     ) -> Result<()> {
-        let (mut ranges, mut is_matched) = (Vec::<Range<usize>>::new(), Vec::new());
-        for KeptTrace { rows, matched, .. } in traces {
-            let first = is_matched.len();
-            is_matched.resize(first + rows.len(), false);
-            matched.iter().for_each(|row| is_matched[first + (row - rows.start) as usize] = true);
+        let mut ranges: Vec<Range<usize>> = Vec::new();
+        let mut facts: Vec<RowFacts> = Vec::new();
+        for KeptTrace { id, rows, matched, .. } in traces {
+            let first = facts.len();
+            let unmatched = RowFacts { trace_id: id.to_be_bytes(), matched: false };
+            facts.resize(first + rows.len(), unmatched);
+            for row in matched {
+                facts[first + (row - rows.start) as usize].matched = true;
+            }
             match ranges.last_mut() {
                 Some(last) if last.end == rows.start as usize => last.end = rows.end as usize,
                 _ => ranges.push(rows.start as usize..rows.end as usize),
@@ -118,7 +129,7 @@ impl Filler {
                 .await?;
         reading.grow(batch.num_rows() * ADDED_SPAN_BYTES)?;
         let mut table = self.table.lock();
-        table.add(&batch, source, &is_matched, wanted.keys.as_deref())?;
+        table.add(&batch, source, &facts, wanted.keys.as_deref())?;
         self.memory.settle(table.spans.bytes() + table.resource_bytes)
     }
 }
@@ -130,14 +141,12 @@ impl Table {
         &mut self,
         batch: &RecordBatch,
         source: &SourceRef,
-        is_matched: &[bool],
+        facts: &[RowFacts],
         keys: Option<&[Key<'static>]>,
     ) -> Result<()> {
         let own_attributes = RowAttributes::of(batch, source.schema(), keys, &mut self.spans)?;
         let links = links_of(batch)?;
         let link_lists = list_opt(batch, "links")?;
-        let trace_highs = ints(batch, "trace_id_high")?;
-        let trace_lows = ints(batch, "trace_id_low")?;
         let span_ids = ints(batch, "span_id")?;
         let absent_parents = ints(batch, "parent_span_id")?;
         let parent_distances = small_ints(batch, "parent_distance")?;
@@ -152,7 +161,7 @@ impl Table {
 
         let mut resources: Vec<Option<Arc<Resource>>> = vec![None; source.resources().len()];
         let mut attributes = Vec::new();
-        for (row, &matched) in is_matched.iter().enumerate() {
+        for (row, &RowFacts { trace_id, matched }) in facts.iter().enumerate() {
             if row % stop::ROWS_BETWEEN_CHECKS == 0 {
                 stop::check()?;
             }
@@ -176,7 +185,7 @@ impl Table {
             let end = start.wrapping_add(durations.value(row) as u64);
             let trace_state = trace_states.as_ref().and_then(|states| states.get(row));
             self.spans.push(Span {
-                trace_id: trace_id(trace_highs.value(row), trace_lows.value(row)),
+                trace_id,
                 span_id: span_ids.value(row).to_be_bytes(),
                 parent_id: parent_id.to_be_bytes(),
                 service: &resource.service,

@@ -121,6 +121,8 @@ impl Wanted {
                 Descendants | Rare(_) | RootName | RootService | Scope | Service | TraceDuration
             )
         });
+        // The search has found the ids of the traces.
+        columns.retain(|it| !matches!(it, Column::TraceIdHigh | Column::TraceIdLow));
         events.retain(|it| !matches!(it, EventColumn::TimeOffset | EventColumn::DroppedAttributes));
         columns.iter_mut().filter(|it| **it == Column::Links).for_each(|it| *it = Column::LinkIds);
         if let Some(large) = &self.large {
