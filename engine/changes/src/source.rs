@@ -18,8 +18,8 @@ pub trait Source: Send + Sync {
     /// traces with the lowest [`trace_rank`], and calls [`Spans::set_downsampled`].
     async fn traces(&self, selection: &Selection, spans_max: usize) -> Result<Spans>;
 
-    /// Works like [`traces`](Self::traces), but may leave out the attributes of spans and events that
-    /// are not among the keys. It then calls [`Spans::set_lacks_attributes`].
+    /// Works like [`traces`](Self::traces), but may leave out the attributes that are not among the
+    /// keys. It then calls [`Spans::set_lacks_attributes`].
     async fn traces_with(
         &self,
         selection: &Selection,

@@ -180,9 +180,7 @@ impl Source for Store {
         if self.is_quiet {
             let mut stripped = Self { traces: self.traces.clone(), ..Self::default() };
             for span in stripped.traces.iter_mut().flat_map(|it| &mut it.1) {
-                span.attributes.retain(|it| {
-                    !matches!(it.0, Key::Span(_) | Key::Event(_)) || keys.contains(&it.0)
-                });
+                span.attributes.retain(|it| keys.contains(&it.0));
             }
             let mut spans = stripped.traces(selection, spans_max).await?;
             spans.set_lacks_attributes();

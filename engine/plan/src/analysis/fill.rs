@@ -135,7 +135,8 @@ impl Filler {
 }
 
 impl Table {
-    /// Adds all rows of `batch`. Of the attributes without a column, only `keys` are added, or all.
+    /// Adds all rows of `batch`. Of the attributes of resources and of those without a column, only
+    /// `keys` are added, or all.
     /// Errors: `Data`, `Cancelled`.
     fn add(
         &mut self,
@@ -168,7 +169,8 @@ impl Table {
             let id = resource_ids.value(row) as usize;
             let missing = || Error::data(format!("resource {id} is missing"));
             let resource = resources.get_mut(id).ok_or_else(missing)?;
-            let resource = resource.get_or_insert_with(|| self.resource(source.resources(), id));
+            let resource =
+                resource.get_or_insert_with(|| self.resource(source.resources(), id, keys));
             attributes.clear();
             attributes.extend_from_slice(&resource.attributes);
             attributes.extend_from_slice(own_attributes.of_row(row));
@@ -204,7 +206,12 @@ impl Table {
     }
 
     /// Returns entry `id` of `table`, and parses it if it is new.
-    fn resource(&mut self, table: &SharedSnapshot, id: usize) -> Arc<Resource> {
+    fn resource(
+        &mut self,
+        table: &SharedSnapshot,
+        id: usize,
+        keys: Option<&[Key<'static>]>,
+    ) -> Arc<Resource> {
         let stored = &table.entries()[id];
         if let Some(known) = self.resources.get(stored) {
             return known.clone();
@@ -216,8 +223,12 @@ impl Table {
         };
         let attributes: Vec<AttributeId> = table
             .encoded_attributes(id)
-            .filter_map(|(key, value)| {
-                encoded_attribute(&mut self.spans, Key::Resource(&key), value)
+            .filter_map(|(name, value)| {
+                let key = Key::Resource(&name);
+                if keys.is_some_and(|keys| !keys.contains(&key)) {
+                    return None;
+                }
+                encoded_attribute(&mut self.spans, key, value)
             })
             .collect();
         self.resource_bytes += stored.len() + service.len() + size_of_val(&*attributes);

@@ -66,7 +66,7 @@ pub(super) struct Wanted {
     pub(super) without: Option<(SpansetPipeline, Window)>,
     /// True if the analysis must know which spans the search has found. Needs [`Timing::Overlap`].
     pub(super) marks_matches: bool,
-    /// The only span and event attributes that must be read. None reads all.
+    /// The only attributes that must be read. None reads all.
     pub(super) keys: Option<Vec<Key<'static>>>,
     /// Leaves out large values. None reads them.
     pub(super) large: Option<LargeColumns>,
