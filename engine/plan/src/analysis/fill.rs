@@ -3,9 +3,10 @@
 //! The columns go straight into the table. A resource is parsed once per sample, and an entry of a
 //! dictionary is looked up once per row group.
 
-use std::{collections::HashMap, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use arrow::{array::Array, record_batch::RecordBatch};
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 use skein_base::{
     error::{Error, Result},

@@ -1,11 +1,8 @@
 //! Span counts by service, name and cell. A *folded* service is counted as a whole, under an empty name.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
+use hashbrown::HashMap;
 use prost::Message;
 use skein_base::{
     error::{Error, Result},
