@@ -11,7 +11,7 @@ use crate::{
     counts::{Candidate, Counts},
     forest::Trace,
     source::{Selection, SelectionSize, Source, mix, trace_rank},
-    spans::{Key, Spans, TraceId},
+    spans::{Key, Row, Spans, TraceId},
     text::operation_condition,
 };
 
@@ -70,7 +70,8 @@ struct Counted {
 
 /// Traces that were read for candidates before it was certain that they are needed.
 struct Prefetched {
-    spans: Spans,
+    /// They refer to the texts and attributes of the sample, which does not have them yet.
+    rows: Vec<Row>,
     reads: Vec<CandidateRead>,
 }
 
@@ -82,13 +83,13 @@ struct CandidateRead {
 
 impl Prefetched {
     /// `ids` has the traces of the first of the `aimed` selections, or of all.
-    fn new(spans: Spans, aimed: Vec<(usize, Selection)>, ids: Vec<Vec<TraceId>>) -> Self {
+    fn new(rows: Vec<Row>, aimed: Vec<(usize, Selection)>, ids: Vec<Vec<TraceId>>) -> Self {
         let reads = aimed.into_iter().zip(ids).map(|((candidate, selection), ids)| CandidateRead {
             candidate,
             selection,
             ids,
         });
-        Self { spans, reads: reads.collect() }
+        Self { rows, reads: reads.collect() }
     }
 
     fn ids_of(&self, selection: &Selection) -> Option<&[TraceId]> {
@@ -249,15 +250,14 @@ impl Sample {
 
         let of_candidates = ids.split_off(ids.len().min(1));
         let mut further: HashSet<TraceId> = of_candidates.iter().flatten().copied().collect();
-        let mut spans = Spans::default();
+        let mut rows = Vec::new();
         if !further.is_empty() {
             for id in ids.iter().flatten() {
                 further.remove(id);
             }
-            spans.append(&self.spans, |id| further.contains(id));
-            self.spans.rows.retain(|row| !further.contains(&row.trace_id));
+            rows.extend(self.spans.rows.extract_if(.., |row| further.contains(&row.trace_id)));
         }
-        Ok(Prefetched::new(spans, aimed, of_candidates))
+        Ok(Prefetched::new(rows, aimed, of_candidates))
     }
 
     /// Returns the first candidates of which the overview is expected to have too few hits.
@@ -304,14 +304,13 @@ impl Sample {
                 let open: Vec<usize> = open.take(at_once.min(reads_left)).collect();
                 let aimed = self.aim_at_each(open, traces);
                 let selections = with_limits(&aimed, spans_max);
-                let (spans, ids) =
-                    read_traces(source, &selections, self.spans.lacks_attributes).await?;
-                prefetched = Prefetched::new(spans, aimed, ids);
+                let (rows, ids) = self.read_further(source, &selections, known).await?;
+                prefetched = Prefetched::new(rows, aimed, ids);
             }
             reads_left -= 1;
             let ids = prefetched.ids_of(&selection).unwrap_or_default();
             let purpose = self.candidates[at].slow_nanos.map(|_| at);
-            self.add(&prefetched.spans, ids.iter().copied(), known, purpose);
+            self.add(&prefetched.rows, ids.iter().copied(), known, purpose);
         }
         Ok(())
     }
@@ -386,22 +385,36 @@ impl Sample {
             let (start, end) = (window.start_unix_nano(), window.end_unix_nano());
             let within = start.saturating_sub(end.saturating_sub(start))..end + 1;
             let selections = [(Selection::Ids { ids, within }, spans_max)];
-            let (spans, _) = read_traces(source, &selections, self.spans.lacks_attributes).await?;
-            self.add(&spans, spans.rows.iter().map(|row| row.trace_id), known, None);
+            let (rows, _) = self.read_further(source, &selections, known).await?;
+            self.add(&rows, rows.iter().map(|row| row.trace_id), known, None);
         }
         Ok(())
     }
 
-    /// Adds those of the traces `ids` of `spans` that are not `known`.
+    /// Returns the rows of the selected traces that are not `known`, and the ids of each selection that
+    /// was read.
+    async fn read_further(
+        &mut self,
+        source: &dyn Source,
+        selections: &[(Selection, usize)],
+        known: &HashSet<TraceId>,
+    ) -> Result<(Vec<Row>, Vec<Vec<TraceId>>)> {
+        let (spans, ids) = read_traces(source, selections, self.spans.lacks_attributes).await?;
+        let first = self.spans.len();
+        self.spans.append(&spans, |id| !known.contains(id));
+        Ok((self.spans.rows.split_off(first), ids))
+    }
+
+    /// Adds those of the traces `ids` that are not `known`. `rows` are those of the last read.
     fn add(
         &mut self,
-        spans: &Spans,
+        rows: &[Row],
         ids: impl IntoIterator<Item = TraceId>,
         known: &mut HashSet<TraceId>,
         candidate: Option<usize>,
     ) {
         let new: HashSet<TraceId> = ids.into_iter().filter(|id| known.insert(*id)).collect();
-        self.spans.append(spans, |id| new.contains(id));
+        self.spans.rows.extend(rows.iter().filter(|row| new.contains(&row.trace_id)).cloned());
         self.added.extend(new.into_iter().map(|id| (id, candidate)));
     }
 }
