@@ -1,9 +1,10 @@
 //! Runs the steps of the analysis over a window, and again over a wider one if a fault began earlier.
 
+use hashbrown::HashSet;
 use skein_base::{error::Result, stop, time::Window};
 
 use crate::{
-    answers::{Changes, Incident, IncidentKind, OriginType, Release},
+    answers::{Changes, Impact, Incident, IncidentKind, OriginType, Release},
     concurrent,
     exceptions::Exceptions,
     fallback::{self, Cascade},
@@ -15,7 +16,7 @@ use crate::{
     origin, overload, recovery, releases, report, same_cause,
     sample::Sample,
     source::Source,
-    spans::Spans,
+    spans::{Spans, TraceId},
     visits::Visits,
     widespread,
 };
@@ -32,14 +33,33 @@ const DRAIN_SECONDS_MAX: u32 = 60;
 /// The callers of a failing node or zone show its fault within this time.
 const SPREAD_SECONDS_MAX: u32 = 60;
 
+/// The faults of a sample, with their origins and their impact. None of this depends on the attributes
+/// that only evidence compares.
+struct Assessment {
+    /// The most important first.
+    faults: Vec<AssessedFault>,
+    releases: Vec<Release>,
+    cascades: Vec<Cascade>,
+    /// The findings that were too many to be merged.
+    unmerged: usize,
+    has_history: bool,
+}
+
+struct AssessedFault {
+    fault: Fault,
+    /// Its weight in the ranking.
+    weight: f64,
+    impact: Impact,
+    /// False for a harmless change.
+    is_incident: bool,
+}
+
 /// The result for one window.
-#[derive(Default)]
 struct Outcome {
     /// Each with its weight in the ranking.
     incidents: Vec<(f64, Incident)>,
     harmless: Vec<Incident>,
     releases: Vec<Release>,
-    cascades: Vec<Cascade>,
     omitted: usize,
 }
 
@@ -49,20 +69,18 @@ struct Outcome {
 pub async fn changes(source: &dyn Source, window: Window, spans_max: usize) -> Result<Changes> {
     let mut sample = Sample::read(source, window, window.start_seconds, spans_max).await?;
     let mut history = History::read(source, window, &sample.counts).await?;
-    let mut outcome = analyse(source, &sample, window, &mut history).await?;
-    let needs_evidence =
-        !outcome.incidents.is_empty() || outcome.harmless.iter().any(|it| !it.traces.is_empty());
-    source.note_outcome(needs_evidence);
-    if sample.spans.lacks_attributes && needs_evidence {
-        let full =
-            sample.with_all_attributes(source, window, window.start_seconds, spans_max).await;
+    let (assessment, mut outcome, compared) =
+        analyse(source, &sample, window, &mut history).await?;
+    source.note_outcome(outcome.needs_evidence());
+    if sample.spans.lacks_attributes && outcome.needs_evidence() {
         // An answer with less evidence is better than none.
-        if let Some(full) = within_limits(full)? {
-            outcome = analyse(source, &full, window, &mut history).await?;
+        if within_limits(sample.add_evidence(source, &compared).await)? == Some(true) {
+            outcome = report_again(&assessment, &sample, window)?;
         } else {
             history.is_partial = true;
         }
     }
+    drop(assessment);
     let (spans, mut sampled) = (sample.spans_in_window, sample.share < 1.0);
     sample.spans = Spans::default();
     source.release_traces()?;
@@ -89,21 +107,35 @@ pub async fn changes(source: &dyn Source, window: Window, spans_max: usize) -> R
     })
 }
 
+/// Also returns the traces that the evidence of the outcome may have compared.
 async fn analyse(
     source: &dyn Source,
     sample: &Sample,
     window: Window,
     history: &mut History,
-) -> Result<Outcome> {
+) -> Result<(Assessment, Outcome, HashSet<TraceId>)> {
     let forest = Forest::new(&sample.spans);
     let visits = Visits::new(&forest, sample);
     let (faults, unmerged) = merge::faults(find::all(&visits, sample)?, &visits, sample);
     if has_silence(&faults) {
         history.read_seasons(source).await?;
     }
-    let mut outcome = Outcome::new(faults, &visits, sample, window, Some(history))?;
-    outcome.omitted += unmerged;
-    Ok(outcome)
+    let assessment = Assessment::new(faults, unmerged, &visits, sample, Some(history))?;
+    let outcome = Outcome::new(&assessment, &visits, window)?;
+    // New exceptions are not among the faults, so their traces are unknown.
+    let compared = if outcome.harmless.iter().any(|it| it.kind == IncidentKind::Exceptions) {
+        forest.traces.iter().map(|trace| trace.id).collect()
+    } else {
+        assessment.compared_traces(&forest)
+    };
+    Ok((assessment, outcome, compared))
+}
+
+/// Reports the faults of a sample that has gained attributes since it was assessed.
+fn report_again(assessment: &Assessment, sample: &Sample, window: Window) -> Result<Outcome> {
+    let forest = Forest::new(&sample.spans);
+    let visits = Visits::new(&forest, sample);
+    Outcome::new(assessment, &visits, window)
 }
 
 fn is_failing(incident: &Incident) -> bool {
@@ -133,13 +165,13 @@ fn has_silence(faults: &[Fault]) -> bool {
     faults.iter().any(|fault| matches!(fault.finding.detail, Detail::Silence { is_called: true }))
 }
 
-impl Outcome {
+impl Assessment {
     /// Without `history`, changes of traffic and missing calls cannot be judged, and are left out.
     fn new(
         mut faults: Vec<Fault>,
+        unmerged: usize,
         visits: &Visits<'_>,
         sample: &Sample,
-        window: Window,
         history: Option<&History>,
     ) -> Result<Self> {
         let (forest, counts) = (visits.forest, &sample.counts);
@@ -152,8 +184,7 @@ impl Outcome {
         let faults = same_cause::merge(origin::choose(faults, visits, &releases)?, visits);
         let (faults, cascades) = fallback::merge(faults, visits);
         let faults = widespread::merge(overload::blame_callers(faults, visits), visits);
-        let mut outcome = Self { releases, cascades, ..Self::default() };
-        let mut measured = Vec::new();
+        let mut assessed = Vec::new();
         for fault in faults {
             stop::check()?;
             let (impact, mut weight) = impact::measure(&fault, visits, sample);
@@ -165,31 +196,51 @@ impl Outcome {
             let is_routine = impact.affected() == 0
                 && history.is_some_and(|it| it.recurs(&fault.finding, forest, counts));
             let is_incident = impact::is_harmful(&fault, forest) && !is_routine;
-            measured.push((weight, impact, fault, is_incident));
+            assessed.push(AssessedFault { fault, weight, impact, is_incident });
         }
-        measured.sort_by(|a, b| b.0.total_cmp(&a.0));
-        measured.sort_by_key(|it| it.2.finding.period.end.is_some());
+        assessed.sort_by(|a, b| b.weight.total_cmp(&a.weight));
+        assessed.sort_by_key(|it| it.fault.finding.period.end.is_some());
+        Ok(Self { faults: assessed, releases, cascades, unmerged, has_history: history.is_some() })
+    }
+
+    /// Returns the incidents, or the harmless changes, that fit into an answer.
+    fn listed(&self, are_incidents: bool) -> impl Iterator<Item = &AssessedFault> {
+        self.faults.iter().filter(move |it| it.is_incident == are_incidents).take(INCIDENTS_MAX)
+    }
+
+    /// Returns the traces from which the evidence of the listed faults takes its two sides.
+    fn compared_traces(&self, forest: &Forest<'_>) -> HashSet<TraceId> {
+        let findings = self.listed(true).chain(self.listed(false)).map(|it| &it.fault.finding);
+        let nodes = findings.flat_map(|it| it.hits.iter().chain(&it.others));
+        nodes.map(|&node| forest.traces[forest.nodes[node].trace].id).collect()
+    }
+}
+
+impl Outcome {
+    fn new(assessment: &Assessment, visits: &Visits<'_>, window: Window) -> Result<Self> {
+        let incidents = assessment.faults.iter().filter(|it| it.is_incident).count();
+        let mut outcome = Self {
+            incidents: Vec::new(),
+            harmless: Vec::new(),
+            releases: assessment.releases.clone(),
+            omitted: assessment.unmerged + incidents.saturating_sub(INCIDENTS_MAX),
+        };
         let mut exceptions = Exceptions::new(visits);
-        let reported = measured.iter().filter(|it| it.3).take(INCIDENTS_MAX).map(|it| &it.2);
-        let failed = concurrent::failed_spans(reported, visits);
-        for (weight, impact, fault, is_incident) in measured {
+        let failed = concurrent::failed_spans(assessment.listed(true).map(|it| &it.fault), visits);
+        for listed in assessment.listed(true).chain(assessment.listed(false)) {
             stop::check()?;
-            let listed = if is_incident { outcome.incidents.len() } else { outcome.harmless.len() };
-            if listed == INCIDENTS_MAX {
-                outcome.omitted += usize::from(is_incident);
-                continue;
-            }
-            let unrelated = concurrent::unrelated_failures(&fault, &failed, visits);
+            let AssessedFault { fault, weight, impact, is_incident } = listed;
+            let unrelated = concurrent::unrelated_failures(fault, &failed, visits);
             let mut incident =
-                report::incident(&fault, visits, window, impact, &outcome.releases, &unrelated);
-            if is_incident {
-                exceptions.mention(&mut incident, &fault, &unrelated);
-                outcome.incidents.push((weight, incident));
+                report::incident(fault, visits, window, *impact, &outcome.releases, &unrelated);
+            if *is_incident {
+                exceptions.mention(&mut incident, fault, &unrelated);
+                outcome.incidents.push((*weight, incident));
             } else {
                 outcome.harmless.push(incident);
             }
         }
-        if history.is_some() {
+        if assessment.has_history {
             // They come first, because lists for people show only a few harmless changes.
             let mut harmless = exceptions.harmless(window, &outcome.releases)?;
             harmless.append(&mut outcome.harmless);
@@ -200,6 +251,10 @@ impl Outcome {
             report::mention_surge(incident, &outcome.harmless);
         }
         Ok(outcome)
+    }
+
+    fn needs_evidence(&self) -> bool {
+        !self.incidents.is_empty() || self.harmless.iter().any(|it| !it.traces.is_empty())
     }
 
     /// Adds the incidents of `wider` that began too early for `window`. For ongoing errors, that is
@@ -220,9 +275,9 @@ impl Outcome {
                 recovery::apply(finding, &forest, &sample.counts, window);
             }
         }
-        let (faults, _) = merge::faults(findings, &visits, sample);
-        let Self { incidents: mut earlier, cascades, .. } =
-            Self::new(faults, &visits, sample, wider, None)?;
+        let (faults, unmerged) = merge::faults(findings, &visits, sample);
+        let assessment = Assessment::new(faults, unmerged, &visits, sample, None)?;
+        let mut earlier = Self::new(&assessment, &visits, wider)?.incidents;
         earlier.retain(|(_, it)| {
             it.start < if is_failing(it) { until } else { baseline_end(window) }
                 && it.end.is_none_or(|end| end > window.start_seconds)
@@ -254,7 +309,7 @@ impl Outcome {
                         own.kind == incident.kind || one.abs_diff(other) <= DRAIN_SECONDS_MAX
                     });
                 let is_its_overload = !is_old
-                    && cascades.iter().any(|it| {
+                    && assessment.cascades.iter().any(|it| {
                         it.failed == incident.origin.name && it.overloaded == own.origin.name
                     });
                 let is_same = (is_its_silence

@@ -26,14 +26,12 @@ pub(crate) const ERRORS_FACTOR: f64 = 2.0;
 /// The share of slow calls must grow by this factor.
 const SLOW_FACTOR: f64 = 3.0;
 
-#[derive(Clone)]
 pub(crate) struct Counts {
     pub(crate) steps: Steps,
     pub(crate) operations: BTreeMap<Operation, OperationCounts>,
 }
 
 /// Numbers of spans per step.
-#[derive(Clone)]
 pub(crate) struct OperationCounts {
     pub(crate) all: Vec<f64>,
     failed: Vec<f64>,

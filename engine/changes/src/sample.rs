@@ -55,17 +55,18 @@ pub(crate) struct Sample {
     pub(crate) candidates: Vec<Candidate>,
     /// The traces of the overview start in these Unix nanoseconds.
     slices: Vec<Range<u64>>,
-    /// The traces that were read after the overview, and the slow candidate that they are for.
-    added: HashMap<TraceId, Option<usize>>,
+    /// The traces that were added after the overview.
+    added: HashMap<TraceId, Added>,
+    /// The selections of each read. The first read has the overview.
+    reads: Vec<Vec<(Selection, usize)>>,
 }
 
-/// The counts of a window, from which its sample is planned.
-struct Counted {
-    counts: Counts,
-    /// The Unix seconds of the window that have spans.
-    times: Range<f64>,
-    /// None if the window is small enough to be read whole.
-    candidates: Option<Vec<Candidate>>,
+#[derive(Clone, Copy)]
+struct Added {
+    /// The number of the read that has returned the trace.
+    read: usize,
+    /// The slow candidate that it is for.
+    candidate: Option<usize>,
 }
 
 /// Traces that were read for candidates before it was certain that they are needed.
@@ -120,41 +121,6 @@ impl Sample {
         source.release_traces()?;
         let (counts, times) = zoom(source, window, spans_max).await?;
         let candidates = (counts.spans() > spans_max as f64).then(|| counts.candidates());
-        let counted = Counted { counts, times, candidates };
-        // A wider window is read only for a fault.
-        let needs_evidence = window.start_seconds < since;
-        Self::of_counts(source, counted, window, since, spans_max, needs_evidence).await
-    }
-
-    /// Reads the same traces again, with all attributes. The arguments are those of [`read`](Self::read).
-    /// This sample loses its spans, to make room.
-    pub(crate) async fn with_all_attributes(
-        &mut self,
-        source: &dyn Source,
-        window: Window,
-        since: u32,
-        spans_max: usize,
-    ) -> Result<Self> {
-        self.spans = Spans::default();
-        source.release_traces()?;
-        let is_large = self.counts.spans() > spans_max as f64;
-        let counted = Counted {
-            counts: self.counts.clone(),
-            times: self.times.clone(),
-            candidates: is_large.then(|| std::mem::take(&mut self.candidates)),
-        };
-        Self::of_counts(source, counted, window, since, spans_max, true).await
-    }
-
-    /// Works like [`read`](Self::read) for a window that has been counted.
-    async fn of_counts(
-        source: &dyn Source,
-        Counted { counts, times, candidates }: Counted,
-        window: Window,
-        since: u32,
-        spans_max: usize,
-        needs_evidence: bool,
-    ) -> Result<Self> {
         let total = counts.spans();
         let mut sample = Self {
             spans: Spans::default(),
@@ -165,6 +131,7 @@ impl Sample {
             candidates: Vec::new(),
             slices: Vec::new(),
             added: HashMap::new(),
+            reads: Vec::new(),
         };
         if total == 0.0 {
             return Ok(sample);
@@ -179,6 +146,8 @@ impl Sample {
             sample.slices.push(all.clone());
             Selection::Window(all)
         };
+        // A wider window is read only for a fault.
+        let needs_evidence = window.start_seconds < since;
         let is_quiet = !needs_evidence
             && candidates.as_ref().is_some_and(|it| it.is_empty() || !source.expects_changes());
         let is_whole = candidates.is_none();
@@ -201,9 +170,37 @@ impl Sample {
                 starts.filter(|it| sample.slices[0].contains(it)).count() as u64;
         }
         sample.follow_links(source, &mut known, window, spans_max / 4).await?;
-        crate::targets::set_addresses(&mut sample.spans);
-        crate::labels::clear_false_errors(&mut sample.spans);
+        sample.interpret_attributes();
         Ok(sample)
+    }
+
+    /// Gives the traces `ids` all their attributes. The sample keeps the same spans, so a new forest
+    /// numbers them as before. After an error, or if this returns false because the source has returned
+    /// other spans, the spans of the sample are unusable.
+    pub(crate) async fn add_evidence(
+        &mut self,
+        source: &dyn Source,
+        ids: &HashSet<TraceId>,
+    ) -> Result<bool> {
+        let mut by_read: Vec<Vec<TraceId>> = vec![Vec::new(); self.reads.len()];
+        for id in ids {
+            by_read[self.added.get(id).map_or(0, |it| it.read)].push(*id);
+        }
+        let len = self.spans.len();
+        self.spans.rows.retain(|row| !ids.contains(&row.trace_id));
+        // A read without such traces is repeated too, because it tells which keys are incomplete.
+        for (selections, mut own) in self.reads.iter().zip(by_read) {
+            own.sort_unstable();
+            let spans = source.evidence(selections, &own).await?.with_folded_names();
+            self.spans.append(&spans, |id| own.binary_search(id).is_ok());
+        }
+        self.interpret_attributes();
+        Ok(self.spans.len() == len)
+    }
+
+    fn interpret_attributes(&mut self) {
+        crate::targets::set_addresses(&mut self.spans);
+        crate::labels::clear_false_errors(&mut self.spans);
     }
 
     fn affordable(&self, slices: usize) -> usize {
@@ -220,7 +217,9 @@ impl Sample {
         let is_in_slice =
             self.slices.get(slice).is_some_and(|it| it.start <= trace.start_unix_nano);
         match self.added.get(&trace.id) {
-            Some(&Some(candidate)) => Purpose::Candidate(&self.candidates[candidate].operation),
+            Some(&Added { candidate: Some(at), .. }) => {
+                Purpose::Candidate(&self.candidates[at].operation)
+            }
             None if is_in_slice => Purpose::Overview,
             _ => Purpose::Example,
         }
@@ -247,6 +246,7 @@ impl Sample {
         selections.extend(with_limits(&aimed, spans_max));
         let (spans, mut ids) = read_traces(source, &selections, is_for_detection).await?;
         self.spans = spans;
+        self.reads.push(selections);
 
         let of_candidates = ids.split_off(ids.len().min(1));
         let mut further: HashSet<TraceId> = of_candidates.iter().flatten().copied().collect();
@@ -400,6 +400,7 @@ impl Sample {
         known: &HashSet<TraceId>,
     ) -> Result<(Vec<Row>, Vec<Vec<TraceId>>)> {
         let (spans, ids) = read_traces(source, selections, self.spans.lacks_attributes).await?;
+        self.reads.push(selections.to_vec());
         let first = self.spans.len();
         self.spans.append(&spans, |id| !known.contains(id));
         Ok((self.spans.rows.split_off(first), ids))
@@ -415,7 +416,8 @@ impl Sample {
     ) {
         let new: HashSet<TraceId> = ids.into_iter().filter(|id| known.insert(*id)).collect();
         self.spans.rows.extend(rows.iter().filter(|row| new.contains(&row.trace_id)).cloned());
-        self.added.extend(new.into_iter().map(|id| (id, candidate)));
+        let added = Added { read: self.reads.len() - 1, candidate };
+        self.added.extend(new.into_iter().map(|id| (id, added)));
     }
 }
 

@@ -47,6 +47,12 @@ pub trait Source: Send + Sync {
         Ok((spans, vec![ids]))
     }
 
+    /// Repeats a call of [`traces_of_several`](Self::traces_of_several) with all attributes. It may leave
+    /// out the traces that are not among `ids`, which ascend. The result replaces these traces.
+    async fn evidence(&self, selections: &[(Selection, usize)], _ids: &[TraceId]) -> Result<Spans> {
+        Ok(self.traces_of_several(selections, None).await?.0)
+    }
+
     /// Returns the size of what [`traces`](Self::traces) would return, if it is known without reading
     /// the spans. The selections that depend on it can then share that read. This affects only the cost.
     async fn measure(

@@ -63,6 +63,8 @@ pub(super) struct Store {
     pub(super) traces: Vec<(TraceId, Vec<Stored>)>,
     /// The spans that all reads have returned.
     pub(super) spans_read: AtomicUsize,
+    /// The traces whose evidence was asked for.
+    pub(super) evidence_ids: Mutex<Vec<TraceId>>,
     /// Counting spans before this Unix second exceeds a limit.
     pub(super) limited_before: u32,
 }
@@ -165,6 +167,11 @@ impl Source for Store {
                 }
             });
         Ok(series.collect())
+    }
+
+    async fn evidence(&self, selections: &[(Selection, usize)], ids: &[TraceId]) -> Result<Spans> {
+        self.evidence_ids.lock().expect("no read panics").extend_from_slice(ids);
+        Ok(self.traces_of_several(selections, None).await?.0)
     }
 
     fn expects_changes(&self) -> bool {

@@ -47,7 +47,7 @@ fn a_short_fault_in_a_long_window_is_found_within_the_bound_of_reading() {
     {
         let during = 10_000.0..10_300.0;
         let plan = Plan { seed: 3, seconds: 21_600, requests: 20_000, fault: Some(fault), during };
-        let (store, origin) = generate(&plan);
+        let (mut store, origin) = generate(&plan);
         let spans_max = store.len() / 15;
         let changes = store.changes(START..START + plan.seconds, spans_max);
         let all = describe(&changes);
@@ -56,6 +56,10 @@ fn a_short_fault_in_a_long_window_is_found_within_the_bound_of_reading() {
         assert_eq!((incident.origin.service.as_str(), incident.kind), (origin, kind), "{all}");
         assert!(incident.start.abs_diff(START + 10_000) <= 120, "{all}");
         assert!(incident.end.is_some_and(|end| end.abs_diff(START + 10_300) <= 120), "{all}");
+
+        store.is_quiet = true;
+        let unexpected = store.changes(START..START + plan.seconds, spans_max);
+        assert_eq!(unexpected, changes, "evidence that is read later is the same");
     }
 }
 
@@ -112,6 +116,23 @@ fn an_unexpected_incident_has_the_same_evidence() {
     assert!(expected.sampled && !expected.incidents[0].evidence.is_empty(), "{expected:?}");
     store.is_quiet = true;
     assert_eq!(store.changes(START..START + 1200, 4000), expected);
+}
+
+#[test]
+fn evidence_is_read_only_for_the_traces_of_the_failing_service() {
+    let mut store = store((0..12_000).map(|at| {
+        let service = if at % 2 == 0 { "shop" } else { "search" };
+        let zone = if at % 3 == 0 { "b" } else { "a" };
+        let fails = service == "shop" && zone == "b" && at > 8000;
+        span(service, f64::from(at) / 10.0, fails).with("zone", zone)
+    }));
+    store.is_quiet = true;
+    let changes = store.changes(START..START + 1200, 4000);
+    assert_eq!(changes.incidents[0].evidence[0].condition, r#"span.zone = "b""#);
+
+    let asked = store.evidence_ids.into_inner().expect("no read panics");
+    // The ids begin with 1, so those of the shop are odd.
+    assert!(!asked.is_empty() && asked.iter().all(|id| id[15] % 2 == 1));
 }
 
 #[test]

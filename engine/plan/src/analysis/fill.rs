@@ -91,7 +91,7 @@ impl Filler {
         std::mem::take(&mut *self.table.lock()).spans
     }
 
-    /// Adds `traces` or parts, which lie in row group `group` in this order. Cost: one read.
+    /// Adds `traces` or parts, which lie in row group `group` in this order. Cost: at most one read.
     /// Errors: those of the source, `Exhausted`.
     pub(super) async fn add(
         &self,
@@ -100,9 +100,15 @@ impl Filler {
         traces: &[KeptTrace],
         wanted: &Wanted,
     ) -> Result<()> {
+        // This notes the large columns of the source, which must not depend on the traces that are read.
+        let (columns, events) = wanted.columns(source);
+        let traces: Vec<&KeptTrace> = traces.iter().filter(|it| wanted.reads(it.id)).collect();
+        if traces.is_empty() {
+            return Ok(());
+        }
         let mut ranges: Vec<Range<usize>> = Vec::new();
         let mut facts: Vec<RowFacts> = Vec::new();
-        for KeptTrace { id, rows, matched, .. } in traces {
+        for KeptTrace { id, rows, matched, .. } in &traces {
             let first = facts.len();
             let unmatched = RowFacts { trace_id: id.to_be_bytes(), matched: false };
             facts.resize(first + rows.len(), unmatched);
@@ -114,7 +120,6 @@ impl Filler {
                 _ => ranges.push(rows.start as usize..rows.end as usize),
             }
         }
-        let (columns, events) = wanted.columns(source);
         let first = source.row_groups()[group].first_row;
         let large: u64 = traces
             .iter()

@@ -265,6 +265,16 @@ impl Analysis {
         self.sample_memory.grow(WORKING_FACTOR * spans.bytes())?;
         Ok((spans, ids))
     }
+
+    /// Reads spans that replace some of a sample. Their working memory is reserved already, and is
+    /// unused during the read.
+    async fn read_replacements(&self, samplers: Vec<Arc<Sampler>>) -> Result<Spans> {
+        let reserved = self.sample_memory.bytes();
+        self.sample_memory.settle(reserved / WORKING_FACTOR)?;
+        let (spans, _) = Sampler::read_together(samplers, self.reads_at_once()).await?;
+        self.sample_memory.settle(reserved + spans.bytes())?;
+        Ok(spans)
+    }
 }
 
 /// Sources, and the time in which their traces are read.
@@ -298,6 +308,26 @@ impl Reads<'_> {
 
     fn cache(&self) -> Option<AnalysisCache<'_>> {
         AnalysisCache::of(&self.recent.analysis.sources, self.window)
+    }
+
+    /// Prepares one read of `selections`. See [`Wanted::keys`] and [`Wanted::read_ids`].
+    async fn samplers(
+        &self,
+        selections: &[(Selection, usize)],
+        keys: Option<&[Key<'static>]>,
+        read_ids: Option<Arc<[TraceId]>>,
+    ) -> Result<Vec<Arc<Sampler>>> {
+        let mut samplers = Vec::new();
+        for (selection, spans_max) in selections {
+            let wanted = Wanted {
+                keys: keys.map(Vec::from),
+                large: keys.is_none().then(LargeColumns::default),
+                read_ids: read_ids.clone(),
+                ..self.wanted(selection)?
+            };
+            samplers.push(Sampler::new(&self.current().analysis, wanted, *spans_max).await?);
+        }
+        Ok(samplers)
     }
 
     fn wanted(&self, selection: &Selection) -> Result<Wanted> {
@@ -372,18 +402,17 @@ impl Source for Reads<'_> {
         selections: &[(Selection, usize)],
         keys: Option<Vec<Key<'static>>>,
     ) -> Result<(Spans, Vec<Vec<TraceId>>)> {
-        let analysis = &self.current().analysis;
-        let mut samplers = Vec::new();
-        for (selection, spans_max) in selections {
-            let large = keys.is_none().then(LargeColumns::default);
-            let wanted = Wanted { keys: keys.clone(), large, ..self.wanted(selection)? };
-            samplers.push(Sampler::new(analysis, wanted, *spans_max).await?);
-        }
-        let (mut spans, ids) = analysis.read_samples(samplers).await?;
+        let samplers = self.samplers(selections, keys.as_deref(), None).await?;
+        let (mut spans, ids) = self.current().analysis.read_samples(samplers).await?;
         if keys.is_some() {
             spans.set_lacks_attributes();
         }
         Ok((spans, ids))
+    }
+
+    async fn evidence(&self, selections: &[(Selection, usize)], ids: &[TraceId]) -> Result<Spans> {
+        let samplers = self.samplers(selections, None, Some(Arc::from(ids))).await?;
+        self.current().analysis.read_replacements(samplers).await
     }
 
     async fn measure(

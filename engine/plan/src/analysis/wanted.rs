@@ -1,6 +1,6 @@
 //! Says which traces a read asks for, and finds them in a row group.
 
-use std::{collections::HashSet, ops::Range};
+use std::{collections::HashSet, ops::Range, sync::Arc};
 
 use arrow::buffer::BooleanBuffer;
 use skein_base::{
@@ -10,7 +10,7 @@ use skein_base::{
 };
 use skein_blocks::native::index::RowGroup;
 use skein_catalog::ranges::Ranges;
-use skein_changes::Key;
+use skein_changes::{Key, TraceId};
 use skein_eval::{
     ColumnNeeds, Frame, active_rows,
     spansets::{SpansetPipeline, TraceMatch, filter_rows},
@@ -70,6 +70,8 @@ pub(super) struct Wanted {
     pub(super) keys: Option<Vec<Key<'static>>>,
     /// Leaves out large values. None reads them.
     pub(super) large: Option<LargeColumns>,
+    /// Of the traces that the sample chooses, only these are read. They ascend. None reads all.
+    pub(super) read_ids: Option<Arc<[TraceId]>>,
 }
 
 impl Wanted {
@@ -83,6 +85,7 @@ impl Wanted {
             marks_matches: false,
             keys: None,
             large: None,
+            read_ids: None,
         }
     }
 
@@ -109,6 +112,11 @@ impl Wanted {
     /// Returns false if no trace is wanted that starts from `first` to `last`.
     pub(super) fn may_start(&self, first: u64, last: u64) -> bool {
         !matches!(&self.timing, Timing::TraceStart(slices) if !touches(slices, first, last))
+    }
+
+    /// Returns false if a trace that the sample has chosen need not be read.
+    pub(super) fn reads(&self, id: u128) -> bool {
+        self.read_ids.as_ref().is_none_or(|ids| ids.binary_search(&id.to_be_bytes()).is_ok())
     }
 
     /// Returns the columns of `source` that are read for the traces of the sample.
