@@ -86,7 +86,10 @@ impl<'a> Forest<'a> {
         for trace in rows.chunk_by_mut(|a, b| a.0 == b.0) {
             trace.sort_unstable_by_key(|&(_, row, operation)| {
                 let ids = (u128::from_be_bytes(row.trace_id), u64::from_be_bytes(row.span_id));
-                (ids, row.start_unix_nano, row.duration_nanos, operation, row.failed, !row.matched)
+                let times = (row.start_unix_nano, row.duration_nanos);
+                // The shape of the tree must not depend on which copy of a span was read first.
+                let place = (row.parent_id, row.kind as u8);
+                (ids, times, operation, row.failed, !row.matched, place)
             });
         }
         rows.dedup_by_key(|(_, row, _)| (row.trace_id, row.span_id));
