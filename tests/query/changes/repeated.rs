@@ -25,6 +25,9 @@ use crate::{
 
 const SECOND: u64 = 1_000_000_000;
 
+/// A window with more spans is sampled.
+const UNSAMPLED_SPANS_MAX: u64 = 200_000;
+
 fn trace_of(minute: u64, count: u64, at: u64) -> u128 {
     (count << 40 | minute << 32 | at).into()
 }
@@ -92,6 +95,10 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     };
     let engine = new_engine();
     let saved = |minute, as_rule| saved_row_groups(&engine, &new_engine(), minute, as_rule);
+    // A fresh engine expects no change. So it samples with few attributes, and then searches the
+    // row groups of the window again for the evidence.
+    let is_sampled = 16 * spans_per_minute > UNSAMPLED_SPANS_MAX;
+    let searched_again = |row_groups: u64| if is_sampled { row_groups } else { 0 };
     (0..16).for_each(|minute| write(minute, spans_per_minute));
     assert_eq!(saved(0, false), 0);
     let (_, read) = wait(engine.changes_over(&engine, &tenant, window_from(0))).unwrap();
@@ -101,10 +108,12 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     // A row group is read for its number of spans, and then for its operations. Here a rule uses what
     // a page has counted, and then the page what the rule has.
     (16..18).for_each(|minute| write(minute, spans_per_minute));
-    assert_eq!(saved(2, true), 2 * (16 - 2));
+    assert_eq!(saved(2, true), 2 * (16 - 2) + searched_again(16));
 
-    write(5, 1);
-    assert_eq!(saved(2, false), 2 * 17 - 3, "a late span invalidates only its minute");
+    // The two spans are 28 seconds apart, so their row group overlaps a time slice of the sample.
+    write(5, 2);
+    let expected = 2 * 17 - 3 + searched_again(17);
+    assert_eq!(saved(2, false), expected, "late spans invalidate only their minute");
 
     if !ends_with_deletion {
         wait(indexer.run_indexing(&tenant));
