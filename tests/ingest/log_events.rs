@@ -3,10 +3,12 @@
 //! | module | proves |
 //! |---|---|
 //! | this one | which records are kept, and as what; refusals; limits; erasure |
+//! | `changes` | a cached analysis hides no late record |
 //! | `files` | `skein load` sends a collector's log records |
 //! | `severities` | a harmless exception hides no other; records without a time; the log names each drop |
 //! | `orders` | the result does not depend on the order of records, spans, resends, flushes and crashes |
 
+mod changes;
 mod files;
 mod orders;
 mod severities;
