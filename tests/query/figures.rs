@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use skein_proto::otlp::{
     common::v1::any_value,
-    trace::v1::{Span, Status},
+    trace::v1::{Span, Status, span::Event},
 };
 use skein_testkit::shop::Shop;
 
@@ -26,15 +26,34 @@ struct Step {
     millis: u64,
     error: Option<String>,
     attributes: Vec<(&'static str, Value)>,
+    events: Vec<Event>,
 }
 
 impl Step {
     fn new(parent: u64, service: &'static str, name: &'static str, kind: i32) -> Self {
-        Self { parent, service, name, kind, millis: 3, error: None, attributes: Vec::new() }
+        Self {
+            parent,
+            service,
+            name,
+            kind,
+            millis: 3,
+            error: None,
+            attributes: Vec::new(),
+            events: Vec::new(),
+        }
     }
 
     fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
         self.attributes.push((key, value.into()));
+        self
+    }
+
+    fn throwing(mut self, class: &str, message: String) -> Self {
+        let attributes = vec![
+            otlp::attribute("exception.type", otlp::text(class)),
+            otlp::attribute("exception.message", otlp::text(&message)),
+        ];
+        self.events.push(Event { name: "exception".to_owned(), attributes, ..Event::default() });
         self
     }
 
@@ -57,6 +76,7 @@ impl Step {
             kind: self.kind,
             status: self.error.clone().map(|message| Status { code: 2, message }),
             attributes: self.attributes.iter().map(attribute).collect(),
+            events: self.events.clone(),
             ..otlp::span(trace_id, id, self.parent, self.name, start, self.millis * MILLI)
         }
     }
@@ -355,6 +375,46 @@ fn derived_searches_find_the_spans_of_their_figure() {
     {
         shop.check("/api/traceql/rewrite", &[("q", "{ }"), ("where", terms)], 400, message);
     }
+}
+
+#[test]
+fn the_condition_of_a_failure_finds_the_spans_with_its_reason() {
+    let trace = |number: u64| {
+        let root = Step::new(0, "web", "GET /", SERVER);
+        let silent = Step { error: Some(String::new()), ..root.clone() };
+        vec![match number {
+            0..4 => Step { error: Some(format!("no order {}", number + 7)), ..root },
+            4..7 => silent.throwing("S3Error", format!("no key k{number}\n  at get")),
+            7 => silent.with("http.status_code", "503"),
+            8 => silent.with("http.response.status_code", 503),
+            _ => root.with("http.status_code", 404),
+        }]
+    };
+    let shop = shop_with((0..10).map(trace).collect());
+    let groups = "SELECT failure('masked_reason') AS reason, failure('masked_condition') AS masked, \
+                  min(failure('condition')) AS exact, count(*) AS n FROM spans \
+                  WHERE status = 'error' GROUP BY 1, 2 ORDER BY 1";
+    let expected = [("HTTP 503", 2, 2), ("S3Error: no key {*}…", 3, 1), ("no order {*}", 4, 1)];
+    for is_flushed in [false, true] {
+        if is_flushed {
+            shop.client().flush();
+        }
+        let found = rows(&shop, groups);
+        assert_eq!(found.len(), expected.len(), "{found:?}");
+        for (row, (reason, spans, equal)) in found.iter().zip(expected) {
+            let matching = |column: &str| {
+                matches(&shop, &json!(format!("{{ {} }}", row[column].as_str().unwrap())))
+            };
+            assert_eq!(row["reason"], reason);
+            assert_eq!(row["n"], spans, "{row}");
+            assert_eq!(matching("masked"), spans, "{row}");
+            assert_eq!(matching("exact"), equal, "{row}");
+        }
+    }
+    let parts = "SELECT count(failure('reason')) AS reasons, count(failure('code')) AS codes, \
+                 min(failure('message')) AS message FROM spans";
+    let expected = json!({ "reasons": 9, "codes": 2, "message": "S3Error: no key k4" });
+    assert_eq!(rows(&shop, parts), [expected]);
 }
 
 /// Returns the conditions that the traces of `query` have in common, and those that say the same.

@@ -11,6 +11,7 @@
 //! | [`memory`] | reservations of memory, reused buffers |
 //! | [`allocator`] | how much freed memory the process keeps |
 //! | [`cache`] | a cache in memory that counts hits, misses and evictions |
+//! | [`failures`] | why a span failed |
 //! | [`messages`] | error messages without their ids |
 //! | [`metrics`] | makes and registers the metrics of the process |
 //! | [`pattern`] | compiles regular expressions within bounded memory |
@@ -27,6 +28,7 @@ pub mod clock;
 pub mod conventions;
 pub mod determinism;
 pub mod error;
+pub mod failures;
 pub mod log_throttle;
 pub mod memory;
 pub mod messages;

@@ -112,6 +112,11 @@ fn unknown_column(error: &DataFusionError) -> Option<String> {
                 .to_owned(),
         );
     }
+    if field.name.starts_with("failure(") {
+        return Some(
+            "failure() needs the table spans: call it in the subquery that reads it".to_owned(),
+        );
+    }
     // The optimiser has lost a column of a subquery while turning it into a join.
     if ["__correlated_sq", "__scalar_sq", "__subquery_"]
         .iter()

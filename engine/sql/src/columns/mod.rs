@@ -7,8 +7,10 @@
 //! | `values` | the values of a column in these rows |
 //! | `whole`, `whole_json` | the columns of `whole_spans`; attributes, events and links as JSON |
 //! | `other_attributes` | the attributes that no other column of a row shows, as JSON |
+//! | `failures` | the reasons of failed spans |
 //! | `ranges` | the least and greatest values in a row group, without reading it |
 
+mod failures;
 mod other_attributes;
 mod ranges;
 mod selection;
@@ -31,6 +33,7 @@ use skein_spans::{
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic};
 
 pub use self::{
+    failures::FailurePart,
     other_attributes::OtherAttributes,
     selection::Selection,
     tables::{
@@ -158,6 +161,8 @@ pub enum Content {
     Whole(WholeField),
     /// The attributes that no other column of the table shows.
     OtherAttributes(Arc<OtherAttributes>),
+    /// A part of the reason why the span has failed.
+    Failure(FailurePart),
     /// The number of the spanset in its trace.
     Spanset,
     /// The nanoseconds in which no child of the span runs.
@@ -296,6 +301,7 @@ impl SqlColumn {
                     | LinkTraceId
                     | LinkSpanId
                     | OtherAttributes(_)
+                    | Failure(_)
             ),
         }
     }
@@ -310,12 +316,16 @@ impl SqlColumn {
 
     /// Returns the column of an attribute of the span or, if it has none, of its resource. Values
     /// of any type are text. The key may begin with its scope, as the name of a column does, unless
-    /// `sources` have an attribute of this very name (`span.kind`).
+    /// `sources` have an attribute of this very name (`span.kind`). A call of `failure()` has a column
+    /// of its own kind.
     pub(super) fn of_call(
         call: &AttrCall,
         sources: &[SourceRef],
         indexed: &[IndexedColumn],
     ) -> Self {
+        if let Some(part) = call.failure {
+            return Self::new(call.column_name(), call.kind, Content::Failure(part), true);
+        }
         let key = call.key.as_str();
         let has_key = |source: &SourceRef| {
             source.schema().attribute_columns(key).next().is_some()
@@ -369,6 +379,7 @@ impl SqlColumn {
             Content::TraceId | Content::Spanset => &[],
             Content::Whole(field) => return field.add_needs(needs, source),
             Content::OtherAttributes(others) => return others.add_needs(needs, source),
+            Content::Failure(part) => return part.add_needs(needs, source),
             Content::SpanId => &[Column::SpanId],
             Content::ParentSpanId => {
                 &[Column::SpanId, Column::ParentSpanId, Column::ParentDistance]

@@ -1,6 +1,7 @@
-//! `attr('key')` and `attr_list('key')`: any attribute, as a text or as a list of texts. A call with a
-//! constant key is replaced by a column before the statement is planned. The functions only report an
-//! error for other calls, and appear in lists of functions.
+//! `attr('key')` and `attr_list('key')`: any attribute, as a text or as a list of texts.
+//! `failure('part')`: why a span failed. A call with a constant argument is replaced by a column before
+//! the statement is planned. The functions only report an error for other calls, and appear in lists of
+//! functions.
 
 use arrow::datatypes::DataType;
 use datafusion::{
@@ -13,10 +14,17 @@ use datafusion::{
 };
 use skein_eval::needs::FieldLevel;
 
-use crate::{columns::SqlType, dialect::selects_of, system::documentation, walk};
+use crate::{
+    columns::{FailurePart, SqlType},
+    dialect::selects_of,
+    system::documentation,
+    walk,
+};
 
+const FAILURE: &str = "failure";
 /// The names of the functions, with the types of their results.
-const FUNCTIONS: [(&str, SqlType); 2] = [("attr", SqlType::Text), ("attr_list", SqlType::TextList)];
+const FUNCTIONS: [(&str, SqlType); 3] =
+    [("attr", SqlType::Text), ("attr_list", SqlType::TextList), (FAILURE, SqlType::Text)];
 
 /// A call with a constant key.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,6 +34,8 @@ pub(crate) struct AttrCall {
     pub(crate) key: String,
     /// Whether the column belongs to the tables of spans, to `events` or to `links`.
     pub(crate) level: FieldLevel,
+    /// Set for a call of `failure()`, whose key names no attribute.
+    pub(crate) failure: Option<FailurePart>,
 }
 
 impl AttrCall {
@@ -37,7 +47,12 @@ impl AttrCall {
         let ast::FunctionArguments::List(arguments) = &call.args else { return None };
         match arguments.args.as_slice() {
             [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Value(value)))] => {
-                Some(Self { function, kind, level, key: value.value.clone().into_string()? })
+                let key = value.value.clone().into_string()?;
+                if function != FAILURE {
+                    return Some(Self { function, kind, key, level, failure: None });
+                }
+                let failure = Some(FailurePart::named(&key)?);
+                Some(Self { function, kind, key, level: FieldLevel::Span, failure })
             }
             _ => None,
         }
@@ -95,7 +110,7 @@ fn nested_level(select: &ast::Select) -> Option<FieldLevel> {
 }
 
 /// Returns the functions.
-pub(super) fn functions() -> [ScalarUDF; 2] {
+pub(super) fn functions() -> [ScalarUDF; 3] {
     FUNCTIONS.map(|(name, kind)| {
         ScalarUDF::new_from_impl(AttrFunction {
             name,
@@ -129,6 +144,9 @@ impl ScalarUDFImpl for AttrFunction {
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let name = self.name;
+        if name == FAILURE {
+            return plan_err!("{}", FailurePart::USAGE);
+        }
         plan_err!(
             "{name}() takes one key as a string in single quotes, and reads that attribute from \
              the spans of the queried table"

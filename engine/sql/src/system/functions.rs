@@ -15,7 +15,7 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 17] = [
+const FUNCTIONS: [Described; 18] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -64,6 +64,15 @@ const FUNCTIONS: [Described; 17] = [
         description: "The attribute values that are overrepresented in the traces that match a TraceQL \
              search, strongest first. Defaults to the last hour.",
         example: "SELECT kind, condition, selected, others FROM differences('{ status = error }')",
+    },
+    Described {
+        name: "failure",
+        kind: "scalar",
+        arguments: "part",
+        description: "Why a span failed. 'reason' is its status message, or else an exception, a logged \
+             error or its status code. The other parts are 'message', 'code', 'condition', \
+             'masked_reason' and 'masked_condition'.",
+        example: "SELECT failure('masked_reason'), count(*) FROM spans WHERE status = 'error' GROUP BY 1",
     },
     Described {
         name: "percentile_sketch",

@@ -1,0 +1,204 @@
+//! The columns behind `failure('part')`: the [reason](skein_base::failures) of each failed span.
+
+use std::{iter, sync::Arc};
+
+use arrow::array::{ArrayRef, StringViewBuilder};
+use serde::{Deserialize, Serialize};
+use skein_base::{
+    error::Result,
+    failures::{Code, EVENT_KEYS, EXCEPTION_TYPE, Reason},
+    messages::{pattern_of, without_ids},
+};
+use skein_eval::{ColumnNeeds, Frame, vector::Vector};
+use skein_source::SourceRef;
+use skein_spans::value::Value;
+use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Status, quoted};
+
+use super::Selection;
+
+const STATUS: FieldRef = FieldRef::Intrinsic(Intrinsic::Status);
+const MESSAGE: FieldRef = FieldRef::Intrinsic(Intrinsic::StatusMessage);
+
+/// The argument of `failure()`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailurePart {
+    /// The message, or else the code.
+    Reason,
+    /// The text of the status, of an exception or of a logged error.
+    Message,
+    /// The status code, even if there is a message.
+    Code,
+    /// The TraceQL condition for the spans with this reason.
+    Condition,
+    /// The reason without its ids.
+    MaskedReason,
+    /// The TraceQL condition for the spans whose reasons differ from this one only in their ids.
+    MaskedCondition,
+}
+
+impl FailurePart {
+    /// The advice for a call with another argument.
+    pub(crate) const USAGE: &'static str = "failure() takes one of 'reason', 'message', 'code', \
+        'condition', 'masked_reason' and 'masked_condition'";
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "reason" => Self::Reason,
+            "message" => Self::Message,
+            "code" => Self::Code,
+            "condition" => Self::Condition,
+            "masked_reason" => Self::MaskedReason,
+            "masked_condition" => Self::MaskedCondition,
+            _ => return None,
+        })
+    }
+
+    fn event_keys(self) -> Vec<&'static str> {
+        if self == Self::Code { Vec::new() } else { EVENT_KEYS.to_vec() }
+    }
+
+    fn span_keys(self) -> Vec<&'static str> {
+        if self == Self::Message { Vec::new() } else { Code::all_keys().collect() }
+    }
+
+    pub(super) fn add_needs(self, needs: &mut ColumnNeeds, source: &SourceRef) {
+        needs.add_field(&STATUS, source);
+        needs.add_field(&MESSAGE, source);
+        for key in self.event_keys() {
+            needs.add_field(&field(AttributeScope::Event, key), source);
+        }
+        for key in self.span_keys() {
+            needs.add_field(&field(AttributeScope::Span, key), source);
+        }
+    }
+
+    /// Returns this part of each selected span, or null if it has not failed. Errors: those of
+    /// [`Frame::vector`].
+    pub(super) fn values(self, frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
+        let statuses = frame.vector(&STATUS)?;
+        let messages = frame.vector(&MESSAGE)?;
+        let of_events = &Attributes::of(frame, AttributeScope::Event, self.event_keys())?;
+        let of_spans = &Attributes::of(frame, AttributeScope::Span, self.span_keys())?;
+        let offsets = frame.loaded_events().map(|list| list.value_offsets());
+        let rows = selection.rows(frame.len());
+        let mut texts = StringViewBuilder::with_capacity(rows.len());
+        for row in rows.values().iter().map(|&row| row as usize) {
+            if statuses.get(row) != Value::Status(Status::Error) {
+                texts.append_null();
+                continue;
+            }
+            let attribute = |key: &str| of_spans.text(key, row);
+            if self == Self::Code {
+                texts.append_option(Code::of(attribute).map(|code| code.to_string()));
+                continue;
+            }
+            let message = text_at(&messages, row).unwrap_or_default();
+            let events = offsets.map_or(0..0, |all| all[row] as usize..all[row + 1] as usize);
+            let events = events.map(|at| move |key: &str| of_events.text(key, at));
+            let reason = Reason::of(&message, events, attribute);
+            texts.append_option(match self {
+                Self::Condition => Some(condition(&message, reason, equality)),
+                Self::MaskedCondition => Some(condition(&message, reason, likeness)),
+                Self::MaskedReason => reason.map(|reason| shown(masked(reason))),
+                Self::Reason | Self::Message | Self::Code => reason.map(shown),
+            });
+        }
+        Ok(Arc::new(texts.finish()))
+    }
+}
+
+fn field(scope: AttributeScope, key: &str) -> FieldRef {
+    FieldRef::Attribute { scope, name: key.to_owned() }
+}
+
+/// Some attributes of all spans, or of all events, of a frame.
+struct Attributes(Vec<(&'static str, Vector)>);
+
+impl Attributes {
+    fn of(frame: &Frame, scope: AttributeScope, keys: Vec<&'static str>) -> Result<Self> {
+        let mut vectors = Vec::new();
+        for key in keys {
+            vectors.push((key, frame.vector(&field(scope, key))?));
+        }
+        Ok(Self(vectors))
+    }
+
+    fn text(&self, key: &str, at: usize) -> Option<String> {
+        let (_, vector) = self.0.iter().find(|(own, _)| *own == key)?;
+        text_at(vector, at)
+    }
+}
+
+fn text_at(vector: &Vector, at: usize) -> Option<String> {
+    match vector.single(at) {
+        Value::Nil => None,
+        value => Some(value.to_string()).filter(|text| !text.is_empty()),
+    }
+}
+
+/// The rest of an event's text is usually a stack trace.
+fn shown(reason: Reason) -> String {
+    let text = reason.to_string();
+    match reason {
+        Reason::Event(_) => text.lines().next().unwrap_or_default().to_owned(),
+        Reason::Status(_) | Reason::Code(_) => text,
+    }
+}
+
+/// The digits of a code, or of a class such as `S3Error`, are no ids.
+fn masked(reason: Reason) -> Reason {
+    match reason {
+        Reason::Status(message) => Reason::Status(without_ids(&message)),
+        Reason::Event(mut parts) => {
+            for (_, text) in parts.iter_mut().filter(|(key, _)| *key != EXCEPTION_TYPE) {
+                *text = without_ids(text);
+            }
+            Reason::Event(parts)
+        }
+        Reason::Code(code) => Reason::Code(code),
+    }
+}
+
+fn equality(field: &FieldRef, text: &str) -> String {
+    format!("{field} = {}", quoted(text))
+}
+
+fn likeness(field: &FieldRef, text: &str) -> String {
+    let masked = without_ids(text);
+    if masked == text {
+        return equality(field, text);
+    }
+    format!("{field} =~ {}", quoted(&pattern_of(&masked)))
+}
+
+/// Returns the TraceQL for `reason`. `compare` writes the comparison with a message.
+fn condition(
+    message: &str,
+    reason: Option<Reason>,
+    compare: fn(&FieldRef, &str) -> String,
+) -> String {
+    let mut terms = vec![compare(&MESSAGE, message)];
+    match reason {
+        Some(Reason::Event(parts)) => {
+            for (key, text) in parts {
+                let own = field(AttributeScope::Event, key);
+                let is_class = key == EXCEPTION_TYPE;
+                terms.push(if is_class { equality(&own, &text) } else { compare(&own, &text) });
+            }
+        }
+        Some(Reason::Code(code)) => terms.push(code_condition(&code)),
+        Some(Reason::Status(_)) | None => {}
+    }
+    terms.join(" && ")
+}
+
+/// Some SDKs send a number as a string, and the attribute may have any of its names.
+fn code_condition(code: &Code) -> String {
+    let number = code.value.parse::<i64>().ok();
+    let literals = iter::once(quoted(&code.value)).chain(number.map(|number| number.to_string()));
+    let mut terms = Vec::new();
+    for literal in literals {
+        terms.extend(code.keys.iter().map(|key| format!("span.{key} = {literal}")));
+    }
+    format!("({})", terms.join(" || "))
+}
