@@ -248,6 +248,21 @@ paths:
           content:
             application/json: { schema: { type: object, properties: { query: { type: string }, metrics: { type: [object, "null"] }, symptom: { type: [object, "null"] } } } }
         default: { $ref: "#/components/responses/Error" }
+  /api/traceql/typed:
+    get:
+      operationId: readTypedSearch
+      tags: [Search]
+      summary: Translate the input of a search box to TraceQL
+      parameters:
+        - { $ref: "#/components/parameters/tenant" }
+        - { name: q, in: query, description: "A text, conditions such as service=cart, or TraceQL.", schema: { type: string } }
+        - { $ref: "#/components/parameters/query" }
+      responses:
+        "200":
+          description: Success.
+          content:
+            application/json: { schema: { type: object, properties: { query: { type: [string, "null"] }, text: { type: string }, across: { type: [string, "null"] }, fields: { type: [string, "null"] }, hint: { type: [string, "null"] } } } }
+        default: { $ref: "#/components/responses/Error" }
   /api/advice:
     get:
       operationId: getAdvice

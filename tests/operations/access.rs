@@ -97,6 +97,7 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/api/tail", "/api/tail?q=", Permission("read")),
     ("/api/traceql", "/api/traceql?q={}", Permission("read")),
     ("/api/traceql/rewrite", "/api/traceql/rewrite?q={}", Permission("read")),
+    ("/api/traceql/typed", "/api/traceql/typed?q=a", Permission("read")),
     ("/api/mcp", "/api/mcp", Permission("read")),
     ("/prometheus/api/v1/rules", "/prometheus/api/v1/rules", Permission("read")),
     ("/prometheus/api/v1/alerts", "/prometheus/api/v1/alerts", Permission("read")),

@@ -111,6 +111,10 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
             &api("/api/traceql/rewrite"),
             any(rewriting::rewrite).layer(takes(rewriting::PARAMETERS)),
         )
+        .route(
+            &api("/api/traceql/typed"),
+            any(rewriting::typed).layer(takes(rewriting::TYPED_PARAMETERS)),
+        )
         .route(&api("/api/queries/{name}"), get(queries::progress).layer(takes_in_url(&[])))
         .layer(counted())
         .layer(off_network())

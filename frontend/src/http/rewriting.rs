@@ -1,5 +1,5 @@
 //! `/api/traceql/rewrite`: derives other queries from a query, so that no client edits its text. No
-//! span is read.
+//! span is read. `/api/traceql/typed` does the same for the input of a search box.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use super::{HttpError, format, params::Params};
 use crate::{Frontend, rewriting};
 
 pub(super) const PARAMETERS: &[&str] = &["q", "query", "where", "related", "function", "above"];
+pub(super) const TYPED_PARAMETERS: &[&str] = &["q", "query"];
 
 pub(super) async fn rewrite(
     State(frontend): State<Arc<Frontend>>,
@@ -30,4 +31,13 @@ pub(super) async fn rewrite(
         frontend.check_query_size(text)?;
     }
     Ok(format::serialized(&frontend, format::JSON, &rewriting::rewrite(&request)?)?)
+}
+
+pub(super) async fn typed(
+    State(frontend): State<Arc<Frontend>>,
+    params: Params,
+) -> Result<Response, HttpError> {
+    let typed = params.query().ok_or_else(|| Error::invalid("q is missing: pass the input"))?;
+    frontend.check_query_size(typed)?;
+    Ok(format::serialized(&frontend, format::JSON, &rewriting::Reading::of(typed))?)
 }

@@ -5,15 +5,18 @@
 //! | `terms` | conditions with typed values, from JSON |
 //! | `outline` | what a chart must know about a metrics query |
 //! | `symptom` | the baseline of a search for failed or slow spans |
+//! | `typed` | TraceQL for the input of a search box |
 
 mod outline;
 mod symptom;
 mod terms;
+mod typed;
 
 use serde::Serialize;
 use skein_base::error::{Error, Result};
 use skein_traceql::{Query, parse};
 
+pub(crate) use self::typed::Reading;
 use self::{outline::Outline, symptom::Symptom};
 
 /// A query and the changes to its search.

@@ -100,6 +100,7 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/conversation", READ),
     ("/api/traceql", READ),
     ("/api/traceql/rewrite", READ),
+    ("/api/traceql/typed", READ),
     ("/api/sql", READ),
     ("/api/queries/*", READ),
     ("/api/tail", READ),
