@@ -438,6 +438,22 @@ paths:
       responses:
         "200": { description: Success., content: { application/json: { schema: { $ref: "#/components/schemas/Differences" } } } }
         default: { $ref: "#/components/responses/Error" }
+  /api/requests:
+    get:
+      operationId: getRequestConditions
+      tags: [Analysis]
+      summary: Get the conditions that select the requests of services
+      parameters:
+        - { $ref: "#/components/parameters/tenant" }
+        - { $ref: "#/components/parameters/start" }
+        - { $ref: "#/components/parameters/end" }
+        - { name: service, in: query, description: The only service for which the conditions must hold., schema: { type: string } }
+      responses:
+        "200":
+          description: Success.
+          content:
+            application/json: { schema: { type: object, properties: { sql: { type: string }, entries: { type: [string, "null"] }, rollups: { type: [string, "null"] } } } }
+        default: { $ref: "#/components/responses/Error" }
   /api/conversations:
     get:
       operationId: listConversations

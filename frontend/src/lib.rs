@@ -30,6 +30,8 @@
 //! | `merge` | joins the answers of several tenants |
 //! | `keeping`, `deletions` | store which traces are kept longer, and which are deleted or masked |
 //! | [`conversations`] | conversations with language models, from SQL |
+//! | `requests` | which spans are the requests of a service |
+//! | `sql_rows` | reads the rows of the statements of these two |
 //! | `diff` | compares two traces |
 //! | `pruning` | replaces the repeated spans of a trace by summaries |
 //! | [`advice`] | why a query has no result |
@@ -65,9 +67,11 @@ mod progress;
 mod pruning;
 mod queue;
 mod readers;
+mod requests;
 mod rewriting;
 mod service;
 pub mod settings;
+mod sql_rows;
 mod tag_names;
 pub mod text;
 mod threads;

@@ -95,6 +95,7 @@ pub const PATHS: &[(&str, &str, Needs)] = &[
     ("/api/sql", "/api/sql?q=SELECT%201", Permission("read")),
     ("/api/queries/{name}", "/api/queries/a", Permission("read")),
     ("/api/tail", "/api/tail?q=", Permission("read")),
+    ("/api/requests", "/api/requests?start=1700000000&end=1700000060", Permission("read")),
     ("/api/traceql", "/api/traceql?q={}", Permission("read")),
     ("/api/traceql/rewrite", "/api/traceql/rewrite?q={}", Permission("read")),
     ("/api/traceql/typed", "/api/traceql/typed?q=a", Permission("read")),

@@ -417,6 +417,33 @@ fn the_condition_of_a_failure_finds_the_spans_with_its_reason() {
     assert_eq!(rows(&shop, parts), [expected]);
 }
 
+#[test]
+fn polls_are_no_requests_and_a_service_without_kinds_has_some() {
+    let request = vec![
+        Step::new(0, "web", "GET /", SERVER),
+        Step::new(1, "legacy", "handle", INTERNAL),
+        Step::new(2, "legacy", "step", INTERNAL),
+    ];
+    let poll = vec![Step::new(0, "web", "BRPOP", CLIENT)];
+    let job = vec![Step::new(0, "cron", "run", INTERNAL), Step::new(9, "cron", "late", INTERNAL)];
+    let shop = shop_with(vec![request, poll, job]);
+    let start = (START_SECONDS - 60).to_string();
+    let end = (START_SECONDS + 600).to_string();
+    let conditions = |service: &str| {
+        let params = [("start", start.as_str()), ("end", end.as_str()), ("service", service)];
+        shop.json("/api/requests", &params)
+    };
+    let condition = conditions("")["sql"].as_str().unwrap().to_owned();
+    let names = rows(&shop, &format!("SELECT name FROM spans WHERE {condition} ORDER BY 1"));
+    assert_eq!(names, ["GET /", "handle", "run"].map(|name| json!({ "name": name })));
+    for service in ["web", "legacy", "cron"] {
+        let own = format!(r#"resource.service.name = "{service}""#);
+        let entries = conditions(service)["entries"].as_str().unwrap_or("true").to_owned();
+        let search = format!("{{ {own} }} !> {{ {own} && ({entries}) }}");
+        assert_eq!(matches(&shop, &json!(search)), 1, "{search}");
+    }
+}
+
 /// Returns the conditions that the traces of `query` have in common, and those that say the same.
 fn in_common(shop: &Shop, query: &str, against: &str) -> Vec<String> {
     let start = START_SECONDS.to_string();

@@ -5,14 +5,12 @@ mod answers;
 
 use std::collections::HashMap;
 
-use futures::TryStreamExt;
 use serde::{Deserialize, de::DeserializeOwned};
 use skein_base::{
     error::{Error, Result},
     memory::Reservation,
     tenant::TenantId,
 };
-use skein_engine::sql::write::{RowFormat, RowWriter};
 use skein_spans::TraceId;
 
 pub use self::answers::{
@@ -30,8 +28,6 @@ const IS_TOOL: &str = "(attr('gen_ai.operation.name') = 'execute_tool' \
 const TRACES_PER_STATEMENT: usize = 1000;
 /// A tool is looked for this long before the first call of a conversation.
 const TOOL_LEAD_NANOS: u64 = 3600 * 1_000_000_000;
-/// A decoded row takes about this many times the memory of its JSON.
-const ROW_MEMORY_FACTOR: usize = 2;
 
 /// The texts with which the stack traces of Python, JavaScript and Java begin.
 const STACK_STARTS: [&str; 3] = ["Traceback (most recent call last):", "\n    at ", "\n\tat "];
@@ -255,21 +251,9 @@ impl<'a> Reader<'a> {
     async fn visit<T: DeserializeOwned>(
         &self,
         statement: &str,
-        mut visit: impl FnMut(T) + Send,
+        visit: impl FnMut(T) + Send,
     ) -> Result<Option<String>> {
-        let statement = self.frontend.sql.prepare(self.tenant, statement).await?;
-        let warning = statement.warning();
-        let rows = statement.run(None).await?;
-        let mut writer = RowWriter::new(RowFormat::JsonLines, &rows.schema)?;
-        let mut batches = RowFormat::JsonLines.in_pieces(rows.batches);
-        while let Some(batch) = batches.try_next().await? {
-            let lines = writer.write(&batch)?;
-            self.memory.grow(ROW_MEMORY_FACTOR * lines.len())?;
-            for row in serde_json::Deserializer::from_slice(&lines).into_iter::<T>() {
-                visit(row.map_err(|e| Error::internal("reading a conversation").with_source(e))?);
-            }
-        }
-        Ok(warning)
+        self.frontend.visit_rows(self.tenant, statement, &self.memory, visit).await
     }
 }
 

@@ -23,6 +23,7 @@ mod params;
 mod paths;
 mod process;
 mod queries;
+mod requests;
 mod rewriting;
 mod rings;
 mod search;
@@ -105,6 +106,7 @@ pub fn router(frontend: Arc<Frontend>, other_paths: Vec<String>) -> Router {
             &api("/api/conversation"),
             get(conversations::one).layer(takes(conversations::PARAMETERS)),
         )
+        .route(&api("/api/requests"), get(requests::conditions).layer(takes(requests::PARAMETERS)))
         .route(&api("/api/advice"), any(advice::advice).layer(takes(advice::PARAMETERS)))
         .route(&api("/api/traceql"), any(traceql::check).layer(takes(traceql::PARAMETERS)))
         .route(

@@ -98,6 +98,7 @@ const API_NEEDS: &[(&str, Need)] = &[
     ("/api/differences", READ),
     ("/api/conversations", READ),
     ("/api/conversation", READ),
+    ("/api/requests", READ),
     ("/api/traceql", READ),
     ("/api/traceql/rewrite", READ),
     ("/api/traceql/typed", READ),
