@@ -247,8 +247,8 @@ fn is_code(key: &str) -> bool {
 
 /// Returns true if a value could be stored as a number or a boolean, and also as a string.
 fn is_scalar(value: &str) -> bool {
-    let digits = value.strip_prefix('-').unwrap_or(value);
-    SCALAR.is_match(value) || digits.parse::<i64>().is_ok_and(|it| it.to_string() == digits)
+    SCALAR.is_match(value)
+        || value.parse::<i64>().is_ok_and(|it| it != i64::MIN && it.to_string() == value)
 }
 
 fn unquoted(typed: &str) -> &str {
