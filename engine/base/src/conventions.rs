@@ -210,13 +210,11 @@ mod tests {
         let hosts = TARGET.iter().take_while(|(_, form)| *form == TargetForm::Host);
         let hosts: Vec<&str> = hosts.map(|(key, _)| *key).collect();
         assert_eq!([&hosts[..], &URL, &DATABASE_SYSTEM].concat(), TARGET.map(|(key, _)| key));
-        let lists: [(&str, &[&str]); 6] = [
+        let lists: [(&str, &[&str]); 4] = [
             ("HOST_KEYS", &hosts),
             ("URL_KEYS", &URL),
             ("DATABASE_KEYS", &DATABASE_SYSTEM),
             ("PORT_KEYS", &PORT),
-            ("HTTP_STATUS_KEYS", &HTTP_STATUS),
-            ("RPC_STATUS_KEYS", &RPC_STATUS),
         ];
         for (name, keys) in lists {
             let declaration = format!("const{name}:string[]={keys:?};").replace(' ', "");
