@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Incident } from "../app/ask/analysis.ts";
-import { codeOf } from "../app/ask/errors.ts";
 import { elapsed, latestPart, narrowed, zoomed } from "../app/ask/volume.ts";
 import { lineOf, markedOf, planOf, secondsOf, statements, trimmed } from "../app/home/data.ts";
 import {
@@ -152,11 +151,6 @@ test("lists read a late part with a bounded number of spans", () => {
   assert.deepEqual(latestPart(volume, 1200), minutes(57, 59));
   assert.deepEqual(latestPart(volume, 60), { from: 59 * MINUTE - 6000, to: 59 * MINUTE });
   assert.deepEqual(latestPart({ shown: minutes(0, 1), spans: 600, steps: [steps[0]] }, 60), { from: 0, to: 6000 });
-});
-
-test("an error without a message has its status code", () => {
-  const code = codeOf("http.status_code=503");
-  assert.deepEqual([code?.text, codeOf("error.type=a=b")?.text, codeOf(null)], ["HTTP 503", "a=b", undefined]);
 });
 
 test("a rate is divided by the time that has spans, and a zoom does not end in the future", () => {

@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { tableFromArrays } from "@uwdata/flechette";
 import { plain } from "../app/ask/api.ts";
-import { CODE, synonymsOf } from "../app/ask/errors.ts";
 import { equalsUntyped } from "../app/ask/traceql.ts";
 import { parseExact } from "../app/live/tail.ts";
 import { keyOf, type Series } from "../app/metrics/data.ts";
@@ -76,11 +75,6 @@ test("a duration without a unit gets a hint", () => {
   assert.match(unitHint("{ duration > 1000 }") ?? "", /nanoseconds.*1000ms/);
   const others = ["{ duration > 10ms }", "{ duration > 0 }", "{ span.duration > 5 }", '{ name = "duration > 5 }" }'];
   assert.deepEqual(others.filter(unitHint), []);
-});
-
-test("both attributes for the HTTP status make one group of errors", () => {
-  assert.deepEqual(synonymsOf("http.status_code"), ["http.response.status_code", "http.status_code"]);
-  assert.ok(CODE.includes("'http.response.status_code=' || attr('span.http.status_code')"));
 });
 
 test("a difference in another service does not become a column", () => {

@@ -14,9 +14,3 @@ export const URL_KEYS: string[] = ["url.full", "http.url"];
 export const DATABASE_KEYS: string[] = ["db.system.name", "db.system"];
 export const PORT_KEYS: string[] = ["server.port", "net.peer.port"];
 export const HTTP_STATUS_KEYS: string[] = ["http.response.status_code", "http.status_code"];
-export const RPC_STATUS_KEYS: string[] = [
-  "rpc.status_code",
-  "rpc.response.status_code",
-  "rpc.grpc.status_code",
-  "rpc.connect_rpc.error_code",
-];

@@ -2,10 +2,8 @@
 // all spans of its time, so the caller bounds that time.
 
 import { type Row, sql } from "../ask/api.ts";
-import { CODE, codeOf, eventText, explainingEvents, synonymsOf } from "../ask/errors.ts";
 import type { Term } from "../ask/rewrite.ts";
 import { text, time, tracesByRoot, weighted, within } from "../ask/sql.ts";
-import { equalsUntyped } from "../ask/traceql.ts";
 import type { Range } from "../time.ts";
 import { isVague } from "./names.ts";
 
@@ -75,14 +73,6 @@ export async function slowest(range: Range, signal: AbortSignal): Promise<SlowTr
 /** A span above a failed one only propagates its error. */
 export const ORIGINS = "{ status = error } !<< { status = error }";
 
-/** The columns that say why a span failed, with their fields. */
-const REASONS = {
-  message: "statusMessage",
-  exception_type: "event.exception.type",
-  exception_message: "event.exception.message",
-  log_body: "event.log.body",
-};
-
 export interface Failure {
   service: string;
   /** Has `…` where the messages of its spans differ in their ids. */
@@ -92,23 +82,17 @@ export interface Failure {
   spans: number;
 }
 
-function failureOf(row: Row): Failure {
-  const service = String(row.service);
-  const terms: Term[] = [["resource.service.name", "=", service || null]];
-  const texts: Row = {};
-  for (const [column, field] of Object.entries(REASONS)) {
-    const only = row[`only_${column}`];
-    if (typeof row[column] !== "string") continue;
-    terms.push(only === null ? [field, "like", row[column]] : [field, "=", only]);
-    texts[column] = only ?? row[column].replaceAll("{*}", "…");
-  }
-  const code = codeOf(row.code);
-  if (code) {
-    const conditions = synonymsOf(code.key).map((key) => equalsUntyped(`span.${key}`, code.value));
-    terms.push(`(${conditions.join(" || ")})`);
-  }
-  const reason = String(texts.message || eventText(texts) || code?.text || "(no message)");
-  return { service, reason, terms, spans: Number(row.spans) };
+function failureOf({ service, spans, masked, exact, masked_term, exact_term }: Row): Failure {
+  const byStatus: Term = ["statusMessage", exact ? "=" : "like", String(exact || masked)];
+  return {
+    service: String(service),
+    reason: String(exact || String(masked ?? "(no message)").replaceAll("{*}", "…")),
+    terms: [
+      ["resource.service.name", "=", String(service) || null],
+      masked_term ? String(exact_term ?? masked_term) : byStatus,
+    ],
+    spans: Number(spans),
+  };
 }
 
 export interface Failures {
@@ -120,35 +104,31 @@ export interface Failures {
 /** Whether the last list had errors without a message. The next one then probably needs their events too. */
 let hadSilentErrors = false;
 
-/** Returns the errors by service and by their message without its ids, the most frequent first. */
+/** SQL for the value that all rows of a group have, or else null. */
+function common(value: string): string {
+  return `CASE WHEN min(${value}) = max(${value}) THEN min(${value}) END`;
+}
+
+const BY_STATUS = `without_ids(status_message) AS masked, ${common("status_message")} AS exact`;
+const BY_REASON = `failure('masked_reason') AS masked, failure('masked_condition') AS masked_term,
+  ${common("failure('reason')")} AS exact, ${common("failure('condition')")} AS exact_term`;
+
+/** Returns the errors by service and by their reason without its ids, the most frequent first. */
 export async function errors({ from, to }: Range, signal: AbortSignal): Promise<Failures> {
-  const inRange = `start_time >= ${time(from)} AND start_time < ${time(to)}`;
-  const failed = `(SELECT trace_id, span_id, weight, ${SERVICE}, coalesce(status_message, '') AS message,
-      CASE WHEN coalesce(status_message, '') = '' THEN ${CODE} END AS code
-    FROM traceql(${text(ORIGINS)}, ${within({ from, to })}) WHERE ${inRange}) failed`;
-  const grouped = (columns: string[], code: string, source: string) => {
-    const keys = columns.map((it) => `without_ids(${it}) AS ${it}`);
-    const singles = columns.map((it) => `CASE WHEN min(${it}) = max(${it}) THEN min(${it}) END AS only_${it}`);
-    const positions = [1, 2, ...columns.map((_, at) => at + 3)];
-    return sql(
+  const grouped = (columns: string, keys: string) =>
+    sql(
       `SELECT *, sum(spans) OVER () AS total FROM (
-         SELECT service, ${code} AS code, ${keys}, ${singles}, ${weighted()} AS spans FROM ${source} GROUP BY ${positions})
-       ORDER BY spans DESC, ${positions} LIMIT ${LISTED}`,
+         SELECT ${SERVICE}, ${columns}, ${weighted()} AS spans, bool_or(btrim(coalesce(status_message, '')) = '') AS is_silent
+         FROM traceql(${text(ORIGINS)}, ${within({ from, to })})
+         WHERE start_time >= ${time(from)} AND start_time < ${time(to)} GROUP BY ${keys})
+       ORDER BY spans DESC, ${keys} LIMIT ${LISTED}`,
       signal,
     );
-  };
   const needsEvents = hadSilentErrors;
-  const hasSilent = (rows: Row[]) => rows.some(({ message }) => message === "");
-  let rows: Row[] = needsEvents ? [] : await grouped(["message"], "code", failed);
-  // Events are read only if they can change the list: they only divide the rows without a message.
-  if (needsEvents || hasSilent(rows)) {
-    rows = await grouped(
-      Object.keys(REASONS),
-      "CASE WHEN coalesce(exception_type, exception_message, log_body) IS NULL THEN code END",
-      `${failed} LEFT JOIN (${explainingEvents(inRange)}) event
-       ON failed.trace_id = event.trace_id AND failed.span_id = event.span_id AND message = ''`,
-    );
-  }
+  const hasSilent = (rows: Row[]) => rows.some((row) => row.is_silent);
+  let rows: Row[] = needsEvents ? [] : await grouped(BY_STATUS, "1, 2");
+  // Events and codes are read only if they can change the list: they only divide the rows without a message.
+  if (needsEvents || hasSilent(rows)) rows = await grouped(BY_REASON, "1, 2, 3");
   hadSilentErrors = hasSilent(rows);
   return {
     rows: rows.map(failureOf),

@@ -1,6 +1,6 @@
 // How the spans of a trace fail, and in which span the failure begins.
 
-import { CODE, codeOf, eventText, explainingEvents, MESSAGE_MAX, shortened } from "../ask/errors.ts";
+import { failure, shortened } from "../ask/errors.ts";
 import { ofTrace, rowsBySpan } from "./lookup.ts";
 import { ERROR, type Spans } from "./spans.ts";
 import type { Tree } from "./tree.ts";
@@ -17,19 +17,10 @@ export interface Failure {
 
 export async function failuresOf(id: string, spans: Spans, signal: AbortSignal): Promise<Map<number, Failure>> {
   if (!spans.status.includes(ERROR)) return new Map();
-  const statement = `SELECT span_id, left(status_message, ${MESSAGE_MAX + 1}) AS message, ${CODE} AS code
+  const statement = `SELECT span_id, ${failure("message")}, ${failure("code")}
     FROM spans WHERE ${ofTrace(id, spans)} AND status = 'error' LIMIT ${FAILURES_MAX}`;
-  const failures = new Map<number, Failure>();
-  for (const [span, { message, code }] of await rowsBySpan(statement, spans, signal)) {
-    failures.set(span, { message: shortened(String(message ?? "")), code: shortened(codeOf(code)?.text ?? "") });
-  }
-  if ([...failures.values()].every(({ message }) => message)) return failures;
-  const events = `${explainingEvents(ofTrace(id, spans))} LIMIT ${FAILURES_MAX}`;
-  for (const [span, event] of await rowsBySpan(events, spans, signal)) {
-    const failure = failures.get(span);
-    if (failure) failure.message ||= eventText(event);
-  }
-  return failures;
+  const rows = await rowsBySpan(statement, spans, signal);
+  return new Map(rows.map(([span, row]) => [span, { message: shortened(row.message), code: shortened(row.code) }]));
 }
 
 /**
