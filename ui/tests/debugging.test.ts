@@ -18,12 +18,14 @@ test("Find searches text in all strings, and a condition without matches as text
     '{ contains("order_id=7 not found") }': ["order"],
   };
   const search = async (query: string) => answers[query] ?? [];
-  assert.deepEqual(await matchesOf("duplicate key", search), ["message"]);
-  assert.deepEqual(await matchesOf("duration>1s", search), ["slow"]);
-  assert.deepEqual(await matchesOf("order_id=7 not found", search), ["order"]);
+  const read = (typed: string, query: string | null) => ({ query, text: `{ contains("${typed}") }` });
+  const order = read("order_id=7 not found", "{ .order_id = 7 }");
+  assert.deepEqual(await matchesOf(read("duplicate key", null), search), ["message"]);
+  assert.deepEqual(await matchesOf(read("duration>1s", "{ duration > 1s }"), search), ["slow"]);
+  assert.deepEqual(await matchesOf(order, search), ["order"]);
   const refuse = (query: string) => (query.includes("contains") ? search(query) : Promise.reject(new Error("parse")));
-  assert.deepEqual(await matchesOf("order_id=7 not found", refuse), ["order"]);
-  await assert.rejects(matchesOf("status=eror", refuse), /parse/);
+  assert.deepEqual(await matchesOf(order, refuse), ["order"]);
+  await assert.rejects(matchesOf(read("status=eror", "{ status = eror }"), refuse), /parse/);
 });
 
 function batch() {

@@ -1,4 +1,4 @@
-// Values that are easily confused: large integers, empty strings, old samples, and the ends of typed values.
+// Values that are easily confused: large integers, empty strings and old samples.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -10,7 +10,6 @@ import { keyOf, type Series } from "../app/metrics/data.ts";
 import { byTotal, endedAt, rankingOf } from "../app/metrics/legend.ts";
 import { markdownCell } from "../app/parts/formats.ts";
 import { isOwnAttribute } from "../app/search/columns.ts";
-import { asQuery, unitHint } from "../app/search/text.ts";
 import { Result } from "../app/sql/result.ts";
 import { labelOf } from "../app/sql/series.ts";
 
@@ -46,35 +45,6 @@ test("an old last sample has its time", () => {
   assert.equal(endedAt(Float64Array.of(1, 2), times, 60_000, 150_000), undefined);
   assert.equal(endedAt(Float64Array.of(1, Number.NaN), times, 60_000, 150_000), 60_000);
   assert.equal(endedAt(Float64Array.of(1, 2), times, 60_000, 1_800_000), 120_000);
-});
-
-test("a text may follow a condition", () => {
-  for (const [typed, condition] of [
-    [
-      "service=a KeyError",
-      '((resource.service.name = "a" && contains("KeyError")) || resource.service.name = "a KeyError")',
-    ],
-    ['service="a b" no stock', '(resource.service.name = "a b" && contains("no stock"))'],
-    ['service=a "no stock"', '(resource.service.name = "a" && contains("no stock"))'],
-    ["status=error KeyError kind=server", '(status = error && contains("KeyError")) && kind = server'],
-    ["duration > 5 ms", "duration > 5ms"],
-    ["duration > 1s + 2s", "duration > 1s + 2s"],
-  ]) {
-    assert.equal(asQuery(typed), `{ ${condition} }`);
-  }
-  assert.match(asQuery("status=500 KeyError") ?? "", /status_code = "500"\) && contains\("KeyError"\)/);
-});
-
-test("a class of status codes matches numbers and strings", () => {
-  const field = ".http.status_code";
-  assert.equal(asQuery("http.status_code=5xx"), `{ ((${field} >= 500 && ${field} <= 599) || ${field} =~ "5..") }`);
-  assert.match(asQuery("status!=2XX") ?? "", /span.http.status_code < 200 \|\| span.http.status_code > 299/);
-});
-
-test("a duration without a unit gets a hint", () => {
-  assert.match(unitHint("{ duration > 1000 }") ?? "", /nanoseconds.*1000ms/);
-  const others = ["{ duration > 10ms }", "{ duration > 0 }", "{ span.duration > 5 }", '{ name = "duration > 5 }" }'];
-  assert.deepEqual(others.filter(unitHint), []);
 });
 
 test("a difference in another service does not become a column", () => {

@@ -13,4 +13,3 @@ export const HOST_KEYS: string[] = [
 export const URL_KEYS: string[] = ["url.full", "http.url"];
 export const DATABASE_KEYS: string[] = ["db.system.name", "db.system"];
 export const PORT_KEYS: string[] = ["server.port", "net.peer.port"];
-export const HTTP_STATUS_KEYS: string[] = ["http.response.status_code", "http.status_code"];

@@ -23,11 +23,6 @@ function escaped(text: string): string {
   return text.replace(/[.*+?^${}()|[\]\\]/g, "\\$&");
 }
 
-/** A quoted pattern that matches any value with this text in it, in upper or lower case. */
-export function containing(text: string): string {
-  return quote(`(?i).*${escaped(text)}.*`);
-}
-
 /** A quoted pattern that matches exactly these texts. */
 export function oneOf(texts: string[]): string {
   return quote(texts.map(escaped).join("|"));

@@ -13,7 +13,7 @@ import { metricsRule } from "../rules/files.ts";
 import { LONGEST, printBox } from "../search/data.ts";
 import { Nothing } from "../search/nothing.tsx";
 import { keepResult } from "../search/result.ts";
-import { fieldOf } from "../search/text.ts";
+import { readingOf } from "../search/text.ts";
 import { clock, count, duration, type Range, stepOf } from "../time.ts";
 import { go, type Place, print } from "../url.ts";
 import { chartOf, windowOf } from "./alert.ts";
@@ -280,15 +280,12 @@ export function OverTime({ query, range, utc }: { query: string; range: Range; u
   const { by = "resource.service.name" } = place.params;
   const [cursor, move] = useState<number | null>(null);
   const [measure, , pipeline] = MEASURES.find(([key]) => key === place.params.measure) ?? MEASURES[0];
-  const fields = /^[\w.:, -]+$/.test(by)
-    ? by
-        .split(",")
-        .map((key) => fieldOf(key.trim()))
-        .join(", ")
-    : by;
   const load = useLoad(
-    (signal) => rewrite(query, { function: `${pipeline} by (${fields})` }, signal),
-    [query, pipeline, fields],
+    async (signal) => {
+      const { fields } = await readingOf(by, signal);
+      return rewrite(query, { function: `${pipeline} by (${fields ?? by})` }, signal);
+    },
+    [query, pipeline, by],
   );
   const metrics = load.state === "done" ? load.data?.query : undefined;
   return (

@@ -3,7 +3,6 @@
 import { seconds } from "../ask/analysis.ts";
 import { json } from "../ask/api.ts";
 import type { Range } from "../time.ts";
-import { textQuery } from "./text.ts";
 
 export interface TextSearch {
   query: string;
@@ -20,8 +19,8 @@ interface Answer {
 /** `contains()` reports fields with their scope. Other conditions report a bare key, and only on span attributes. */
 const SCOPED = /^(span|resource|event|link|instrumentation)[.:]/;
 
-export async function textSearch(typed: string, range: Range, signal: AbortSignal): Promise<TextSearch> {
-  const query = textQuery(typed);
+/** `query` is the search for the text. */
+export async function textSearch(query: string, range: Range, signal: AbortSignal): Promise<TextSearch> {
   const parameters = new URLSearchParams({ q: query, ...seconds(range) });
   const { traces = [] } = await json<Answer>(`/api/search?${parameters}`, signal);
   const spans = traces.flatMap((trace) => trace.spanSets ?? []).flatMap((set) => set.spans ?? []);

@@ -7,7 +7,6 @@ import { usePlace } from "../place.ts";
 import { period, type Range } from "../time.ts";
 import { change, listOf, print, printList } from "../url.ts";
 import { matches } from "./data.ts";
-import { acrossSpans } from "./text.ts";
 
 interface Props {
   query: string;
@@ -15,18 +14,17 @@ interface Props {
   utc: boolean;
   /** The text that the query looks for, if the reader typed one. */
   text?: string;
-  /** What the reader typed into the search box. */
-  typed?: string;
+  /** The search for traces that meet the typed conditions on different spans. */
+  across?: string | null;
 }
 
-export function Nothing({ query, range, utc, text: sought, typed }: Props) {
+export function Nothing({ query, range, utc, text: sought, across }: Props) {
   const place = usePlace();
   const { state, data, problem } = useLoad((signal) => advice(query, range, signal), [query, range]);
   const answer = state === "done" ? data : undefined;
   // Advice on attributes that the reader never named would mislead, so a text gets only that on the time range.
   const all = answer?.advice.filter(({ start, query }) => !sought || (start !== null && !query)) ?? [];
   const note = problem ?? (answer ? !answer.complete && "Some checks timed out." : "Checking why…");
-  const across = typed && acrossSpans(typed);
   const traces = useLoad(
     (signal) => (across ? sql(`SELECT 1 FROM ${matches(across, range)} LIMIT 1`, signal) : undefined),
     [across, range],

@@ -1,15 +1,18 @@
 // Shows the TraceQL that ran for a condition, or the fields in which a text was found.
 
+import { LoadStatus } from "../parts/load.tsx";
 import { usePlace } from "../place.ts";
 import { change, print } from "../url.ts";
 import type { TextSearch } from "./fields.ts";
-import { asQuery, unitHint } from "./text.ts";
+import type { Input } from "./text.ts";
 
-export function Ran({ typed, query, isFound, fields = [] }: TextSearch & { typed: string }) {
+export function Ran({ input, search }: { input: Input; search?: TextSearch }) {
   const place = usePlace();
-  const hint = unitHint(query);
-  if (typed === query) return hint ? <p class="ran">{hint}</p> : null;
-  const isText = isFound || !asQuery(typed);
+  const { query = input.query, isFound, fields = [] }: Partial<TextSearch> = search ?? {};
+  if (query === undefined) return input.load.problem ? <LoadStatus load={input.load} /> : null;
+  const isText = isFound || input.isText;
+  const hint = !isText && input.reading?.hint;
+  if (input.typed === query) return hint ? <p class="ran">{hint}</p> : null;
   const outcome = fields.length > 0 ? `Found the text in ${fields.join(", ")}.` : "Searched all fields for the text.";
   return (
     <p class="ran quiet">

@@ -4,7 +4,7 @@ import { useMemo } from "preact/hooks";
 import { sql } from "../ask/api.ts";
 import { text } from "../ask/sql.ts";
 import { useLoad } from "../parts/load.tsx";
-import { asQuery, isTraceql, textQuery } from "../search/text.ts";
+import { isTraceql, type Reading, readingOf } from "../search/text.ts";
 import type { Loaded } from "./loaded.ts";
 import { ERROR, type Spans } from "./spans.ts";
 
@@ -24,11 +24,11 @@ export function useFind({ id, spans }: Loaded, words: string): Finding {
   const named = useMemo(() => (typed ? namedBy(spans, typed) : null), [spans, typed]);
   const find = async (known: Uint8Array, signal: AbortSignal) => {
     await new Promise((go) => setTimeout(go, PAUSE_MS));
-    const ids = await matchesOf(typed, async (query) => {
+    const search = async (query: string) => {
       const rows = await sql(`SELECT span_id FROM traceql(${text(query)}) WHERE trace_id = ${text(id)}`, signal);
       return rows.map((row) => String(row.span_id));
-    });
-    const wanted = new Set(ids);
+    };
+    const wanted = new Set(await (isTraceql(typed) ? search(typed) : matchesOf(await readingOf(typed, signal), search)));
     const marks = known.map((mark, span) => (mark || wanted.has(spans.spanId(span)) ? 1 : 0));
     return { marks, count: marks.reduce((sum, mark) => sum + mark, 0) };
   };
@@ -37,11 +37,12 @@ export function useFind({ id, spans }: Loaded, words: string): Finding {
 }
 
 /** Returns the IDs that `search` finds. A message may look like a condition, so one without matches is tried as text. */
-export async function matchesOf(typed: string, search: (query: string) => Promise<string[]>): Promise<string[]> {
-  if (isTraceql(typed)) return search(typed);
-  const query = asQuery(typed);
-  if (!query) return search(textQuery(typed));
-  const [asCondition, asText] = await Promise.allSettled([search(query), search(textQuery(typed))]);
+export async function matchesOf(
+  { query, text }: Pick<Reading, "query" | "text">,
+  search: (query: string) => Promise<string[]>,
+): Promise<string[]> {
+  if (!query) return search(text);
+  const [asCondition, asText] = await Promise.allSettled([search(query), search(text)]);
   const texts = asText.status === "fulfilled" ? asText.value : [];
   if (asCondition.status === "fulfilled") return asCondition.value.length > 0 ? asCondition.value : texts;
   if (texts.length === 0) throw asCondition.reason;

@@ -13,7 +13,7 @@ import { Grid, type GridColumn } from "../parts/grid.tsx";
 import { Line } from "../parts/line.tsx";
 import { adjust, open, usePlace } from "../place.ts";
 import { Ran } from "../search/ran.tsx";
-import { traceqlOf } from "../search/text.ts";
+import { useInput } from "../search/text.ts";
 import { attributesOf } from "../search/tokens.ts";
 import { clock, count, duration, period } from "../time.ts";
 import { change, go, print } from "../url.ts";
@@ -45,9 +45,11 @@ let latest: Tail | undefined;
 export function Live() {
   const place = usePlace();
   const { q: typed = ALL, tenant = "", tz = "", cols = "" } = place.params;
-  const query = traceqlOf(typed);
-  if (latest?.query !== query || latest.tenant !== tenant) latest = new Tail(query, tenant);
-  const tail = latest;
+  const input = useInput(typed);
+  const { query = "" } = input;
+  if (query && (latest?.query !== query || latest.tenant !== tenant)) latest = new Tail(query, tenant);
+  // Until the query is known, the latest tail is kept aside: after Back, it is needed again.
+  const tail = (query && latest) || new Tail("", tenant);
   const [, setDrawn] = useState({});
   const redraw = () => setDrawn({});
   const added = cols.split(",").filter(Boolean);
@@ -55,7 +57,7 @@ export function Live() {
 
   useEffect(() => {
     const stop = new AbortController();
-    tail.follow([...FIXED, ...attributes], redraw, stop.signal);
+    if (query) tail.follow([...FIXED, ...attributes], redraw, stop.signal);
     return () => stop.abort();
   }, [tail, attributes.join()]);
 
@@ -149,7 +151,7 @@ export function Live() {
     <div class="page">
       <h1 class="hidden">Live</h1>
       <Ask query={typed === ALL ? "" : typed} range={lastHour()} run={run} action="Follow" takesText />
-      <Ran typed={typed} query={query} />
+      <Ran input={input} />
       {problem && (
         <p class="notice load bad" role="alert">
           <span>{problem}</span>

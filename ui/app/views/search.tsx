@@ -38,7 +38,7 @@ import { isUnresolved, Resolve } from "../search/resolve.tsx";
 import { keepResult } from "../search/result.ts";
 import { Selection } from "../search/selection.tsx";
 import { ROWS_MAX, Rows, rowsShown } from "../search/table.tsx";
-import { asQuery, traceqlOf } from "../search/text.ts";
+import { type Input, useInput } from "../search/text.ts";
 import { attributesOf } from "../search/tokens.ts";
 import { count, duration, type Range } from "../time.ts";
 import { change, go, print } from "../url.ts";
@@ -65,7 +65,8 @@ function Resolved() {
   const { q: typed = ALL, cols = "" } = place.params;
   const within = useRange();
   const [isBusy, setBusy] = useState(true);
-  const { search, tryAsText } = useSearch(typed, within);
+  const input = useInput(typed);
+  const { search, tryAsText } = useSearch(input, within);
   useLayoutEffect(() => {
     document.title = `${typed} · Skein`;
   }, [typed]);
@@ -87,39 +88,41 @@ function Resolved() {
       </Ask>
       {search ? (
         <>
-          <Ran typed={typed} {...search} />
-          <Results typed={typed} search={search} within={within} run={run} setBusy={setBusy} tryAsText={tryAsText} />
+          <Ran input={input} search={search} />
+          <Results input={input} search={search} within={within} run={run} setBusy={setBusy} tryAsText={tryAsText} />
         </>
+      ) : input.load.problem ? (
+        <LoadStatus load={input.load} />
       ) : (
-        <p class="notice quiet">Searching all attributes…</p>
+        <p class="notice quiet">{input.reading ? "Searching all attributes…" : "Loading…"}</p>
       )}
     </div>
   );
 }
 
 /**
- * `search` has the TraceQL for what was typed, or is undefined while the fields that contain a text are unknown. A message
+ * `search` has the TraceQL for what was typed, or is undefined while that, or the fields with a text, are unknown. A message
  * such as `order_id=7 not found` looks like a query. After `tryAsText`, it is sought as a text if some span contains it.
  */
-function useSearch(typed: string, within: Range): { search?: TextSearch; tryAsText: () => void } {
-  const query = asQuery(typed);
+function useSearch(input: Input, within: Range): { search?: TextSearch; tryAsText: () => void } {
+  const { typed, query, isText, reading } = input;
   const [tried, setTried] = useState("");
   const { state, data } = useLoad<TextSearch>(
     (signal) =>
-      query && tried !== typed
+      !reading || (!isText && tried !== typed)
         ? undefined
         : loadMore()
-            .then((more) => more.textSearch(typed, within, signal))
+            .then((more) => more.textSearch(reading.text, within, signal))
             // The table and the plot run the same search, and show its error.
-            .catch(() => ({ query: traceqlOf(typed) })),
-    [typed, within, tried === typed],
+            .catch(() => ({ query: reading.text })),
+    [reading, within, tried === typed],
   );
   const text = state === "done" ? data : undefined;
-  return { search: query && !text?.isFound ? { query } : text, tryAsText: () => setTried(typed) };
+  return { search: query && !isText && !text?.isFound ? { query } : text, tryAsText: () => setTried(typed) };
 }
 
 interface ResultsProps {
-  typed: string;
+  input: Input;
   search: TextSearch;
   within: Range;
   run: (query: string) => void;
@@ -127,11 +130,12 @@ interface ResultsProps {
   tryAsText: () => void;
 }
 
-function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProps) {
+function Results({ input, search, within, run, setBusy, tryAsText }: ResultsProps) {
   const place = usePlace();
   const { tz = "", sel = "", as = "spans", cols = "", whole } = place.params;
+  const { typed, reading } = input;
   const { query } = search;
-  const isText = search.isFound || !asQuery(typed);
+  const isText = search.isFound || input.isText;
   const name = useMemo(queryName, [query, within, whole]);
   const utc = tz === "utc";
   const box = inTime(parseBox(sel), within);
@@ -227,7 +231,9 @@ function Results({ typed, search, within, run, setBusy, tryAsText }: ResultsProp
           </div>
           {found?.spans === 0 ? (
             isDone &&
-            more && <more.Nothing query={query} range={within} utc={utc} text={isText ? typed : ""} typed={typed} />
+            more && (
+              <more.Nothing query={query} range={within} utc={utc} text={isText ? typed : ""} across={reading?.across} />
+            )
           ) : isPicture ? (
             <>
               {as === "series" && more && found && <more.OverTime query={query} range={found.plotted} utc={utc} />}

@@ -11,7 +11,7 @@ import { LoadStatus, marked, useLoad } from "../parts/load.tsx";
 import { Take } from "../parts/take.tsx";
 import { adjust, askAgain, open, usePlace, useRange } from "../place.ts";
 import { Ran } from "../search/ran.tsx";
-import { traceqlOf } from "../search/text.ts";
+import { useInput } from "../search/text.ts";
 import { edgesOf, graphStatement, incidentAt, type Pair } from "../services/data.ts";
 import { Graph, NODES_MAX } from "../services/graph.tsx";
 import { callOf, Pairs, textsOf } from "../services/table.tsx";
@@ -25,20 +25,21 @@ function nodesOf(edges: Pair[]): Set<string> {
 export function Services() {
   const place = usePlace();
   const { q: typed = "", to, focus = "" } = place.params;
-  const query = typed && traceqlOf(typed);
+  const input = useInput(typed);
+  const { query } = input;
   const asked = useRange();
   const within = useMemo(() => overviewRange(asked, to), [asked]);
-  const load = useLoad((signal) => edgesOf(query, within, signal), [query, within]);
+  const load = useLoad((signal) => (query === undefined ? undefined : edgesOf(query, within, signal)), [query, within]);
   const found = load.data;
   // The map is useful without these two, and Home reports their errors.
   const incidents = useLoad((signal) => changes(within, signal), [within]).data?.incidents ?? [];
   const totals = useLoad(
     async (signal) => {
-      if (query) return [];
+      if (typed) return [];
       const { plan } = await planFor(within, false, signal);
       return (await sql(servicesStatement(plan), signal)).map(totalsOf);
     },
-    [query, within],
+    [typed, within],
   );
   useKeys(focus ? { Escape: () => adjust({ focus: "" }) } : {});
   const all = found?.edges ?? [];
@@ -61,8 +62,8 @@ export function Services() {
     <div {...marked(load, "page")}>
       <h1 class="hidden">Services</h1>
       <Ask query={typed} range={within} run={run} action="Show" label="Filter traces (TraceQL)" takesText />
-      <Ran typed={typed} query={query} />
-      <LoadStatus load={load} />
+      <Ran input={input} />
+      {(query !== undefined || !input.load.problem) && <LoadStatus load={load} />}
       {found && all.length === 0 && (
         <section class="card empty">
           <h2>No calls between services in this time range.</h2>
@@ -116,7 +117,7 @@ export function Services() {
             {found?.warning && <span class="quiet">{found.warning}</span>}
             <span class="grow" />
             <Take
-              statement={() => graphStatement(query, within)}
+              statement={() => graphStatement(query ?? "", within)}
               markdown={() => markdownTable(textsOf(shown))}
               name="calls"
             />

@@ -12,6 +12,7 @@ import { nextFrame } from "../parts/frame.ts";
 import { Tabs } from "../parts/tabs.tsx";
 import { adjust, place, rangeHere, replace, usePlace } from "../place.ts";
 import { textSearch } from "../search/fields.ts";
+import { readingOf } from "../search/text.ts";
 import { count } from "../time.ts";
 import { COLOURS } from "../trace/colours.ts";
 import { Compared } from "../trace/compared.tsx";
@@ -287,8 +288,9 @@ async function elsewhere(id: string, signal: AbortSignal): Promise<Place | undef
   const statement = `SELECT trace_id FROM spans WHERE span_id = ${text(id)} LIMIT 1`;
   const [span] = id.length === SPAN_ID_DIGITS ? await sql(statement, signal) : [];
   if (span) return go(place(), "trace", { span: id }, String(span.trace_id));
-  const isText = place().params.typed && (await textSearch(id, rangeHere(), signal)).isFound;
-  return isText ? go(place(), "search", { q: id }) : undefined;
+  if (!place().params.typed) return undefined;
+  const { isFound } = await textSearch((await readingOf(id, signal)).text, rangeHere(), signal);
+  return isFound ? go(place(), "search", { q: id }) : undefined;
 }
 
 function None({ id, retry }: { id: string; retry: () => void }) {
