@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Incident } from "../app/ask/analysis.ts";
+import type { Incident, Requests } from "../app/ask/analysis.ts";
 import { elapsed, latestPart, narrowed, zoomed } from "../app/ask/volume.ts";
 import { lineOf, markedOf, planOf, secondsOf, statements, trimmed } from "../app/home/data.ts";
 import {
@@ -20,6 +20,7 @@ import { parse } from "../app/url.ts";
 
 const MINUTE = 60_000;
 const minutes = (from: number, to: number) => ({ from: from * MINUTE, to: to * MINUTE });
+const REQUESTS = { sql: "is_entry", entries: "kind = server", rollups: "kind = server" };
 const LATER = 1000 * MINUTE;
 const SLOW_CALLS = '{ duration >= 33ms } > { name = "b" }';
 
@@ -109,21 +110,21 @@ test("a view zooms if its spans fill only a part of the time", () => {
 
 test("with a billion spans, the first page asks only what rollups answer", () => {
   for (const shown of [minutes(0.3, 15.3), minutes(0, 61), minutes(7, 30 * 1440)]) {
-    const plan = planOf(shown, 1e9, [], shown.to);
+    const plan = planOf(shown, 1e9, REQUESTS, shown.to);
     const { range, grid, stepMs } = plan;
     for (const ms of [range.from, range.to, grid.from, grid.to, stepMs]) assert.equal(ms % MINUTE, 0);
     assert.ok((grid.to - grid.from) / stepMs <= 70);
     for (const statement of statements(plan)) assert.doesNotMatch(statement, /exact|FROM spans/);
   }
-  const few = planOf(minutes(0, 8), 30_000, [], LATER);
+  const few = planOf(minutes(0, 8), 30_000, REQUESTS, LATER);
   assert.equal(few.stepMs, 10_000);
   assert.match(statements(few).join(), /FROM spans WHERE is_entry/);
   assert.deepEqual(markedOf(few, outage), [12, 18]);
 });
 
 test("a line ends before the step that is still filling", () => {
-  assert.deepEqual(planOf(minutes(0, 61), 1e9, [], 60.5 * MINUTE).grid, minutes(0, 60));
-  assert.deepEqual(planOf(minutes(0, 1), 1e9, [], 0.5 * MINUTE).grid, minutes(0, 1));
+  assert.deepEqual(planOf(minutes(0, 61), 1e9, REQUESTS, 60.5 * MINUTE).grid, minutes(0, 60));
+  assert.deepEqual(planOf(minutes(0, 1), 1e9, REQUESTS, 0.5 * MINUTE).grid, minutes(0, 1));
 });
 
 test("zoomed lines begin and end with requests", () => {
@@ -132,16 +133,15 @@ test("zoomed lines begin and end with requests", () => {
   const figures = { name: "a", calls: 5, errors: 5, ...overall, overall, p50: 1, p95: 1, p99: 1 };
   const steps = line.map((calls) => (calls > 0 ? { ...figures, calls, errors: calls } : undefined));
   const services = [{ ...figures, steps }];
-  const table = trimmed({ ...planOf(minutes(0, 6), 1e9, [], LATER), services });
+  const table = trimmed({ ...planOf(minutes(0, 6), 1e9, REQUESTS, LATER), services });
   assert.deepEqual([table.grid, lineOf(table.services[0].steps, "errors")], [minutes(1, 4), [3, 0, 2]]);
   assert.deepEqual(lineOf(table.services[0].steps, "errorRatio"), [1, Number.NaN, 1]);
 });
 
-test("in rollups, all spans of a service without kinds are its requests", () => {
-  const { requests } = planOf(minutes(0, 8), 9, ["a.b", 'c"|d'], LATER);
-  assert.ok(requests.endsWith(String.raw`|| resource.service.name =~ "a\\.b|c\"\\|d" }`), requests);
-  const many = Array.from({ length: 501 }, (_, at) => `s${at}`);
-  assert.equal(planOf(minutes(0, 8), 9, many, LATER).requests, "{ }");
+test("rollups count the spans that the server calls requests", () => {
+  const first = (requests: Requests) => statements(planOf(minutes(0, 8), 1e9, requests, LATER))[0];
+  assert.match(first(REQUESTS), /'\{ kind = server \} \| count_over_time/);
+  assert.match(first({ ...REQUESTS, rollups: null }), /'\{ +\} \| count_over_time/);
 });
 
 test("lists read a late part with a bounded number of spans", () => {
@@ -156,7 +156,7 @@ test("lists read a late part with a bounded number of spans", () => {
 test("a rate is divided by the time that has spans, and a zoom does not end in the future", () => {
   const [shown, now] = [minutes(35, 37), 36 * MINUTE + 5000];
   const filled = narrowed(shown, 35 * MINUTE + 43_000, 36 * MINUTE + 3000);
-  const plan = planOf(shown, 400, [], now);
+  const plan = planOf(shown, 400, REQUESTS, now);
   assert.equal(secondsOf({ ...plan, filled }), 20);
   assert.equal(secondsOf({ ...plan, filled, now: now - 15_000 }), 20, "the browser's clock is behind");
   assert.equal(secondsOf({ ...plan, range: minutes(0, 60), filled, now: LATER }), 20);

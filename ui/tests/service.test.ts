@@ -4,6 +4,7 @@ import { targetOf } from "../app/ask/targets.ts";
 import { exportStatement, planOf, statements, totalsOf, UNSET } from "../app/home/data.ts";
 import { charted, groupCondition, groupLabel, scopedPlan } from "../app/service/data.ts";
 
+const REQUESTS = { sql: "is_entry", entries: "kind = server", rollups: "kind = server" };
 const FIGURES = { calls: 10, errors: 0, perSecond: 1, errorRatio: 0, p50: 1, p95: 1, p99: 1 };
 
 test("a target from a URL drops credentials and matches only its host", () => {
@@ -15,7 +16,7 @@ test("a target from a URL drops credentials and matches only its host", () => {
 });
 
 test("with a billion spans, the service page uses rollups or scans a bounded interval", () => {
-  const source = { plan: planOf({ from: 0, to: 3_600_000 }, 1e9, [], 1e9), part: { from: 0, to: 9000 } };
+  const source = { plan: planOf({ from: 0, to: 3_600_000 }, 1e9, REQUESTS, 1e9), part: { from: 0, to: 9000 } };
   for (const statement of statements(scopedPlan(source, { service: "a", by: "name" }))) {
     assert.doesNotMatch(statement, /FROM spans/);
     assert.match(statement, /resource.service.name = "a" \} \| count_over_time\(\) by \(name, status\)/);
@@ -45,7 +46,7 @@ test("a group links to its spans, whatever the type of its value", () => {
 
 test("a pod without k8s.pod.name is named by service.instance.id", () => {
   const scope = { service: "s", by: "resource.k8s.pod.name" };
-  const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope });
+  const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, REQUESTS, 1e9), scope });
   assert.ok(statement.includes("coalesce(attr('resource.k8s.pod.name'), attr('resource.service.instance.id'))"));
   assert.match(groupCondition(scope, "b"), /pod.name = "b" \|\| \(\S+pod.name = nil && \S+instance.id = "b"\)/);
 });
@@ -54,13 +55,13 @@ test("a missing attribute and an empty string are two groups", () => {
   const values = [null, ""].map((label) => totalsOf({ label }).name);
   assert.deepEqual(values.map(groupLabel), ["(not set)", '""']);
   const scope = { service: "s", by: "span.a", values };
-  const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope });
+  const [statement] = statements({ ...planOf({ from: 0, to: 60_000 }, 9, REQUESTS, 1e9), scope });
   assert.ok(statement.includes("(coalesce(attr('span.a')) IS NULL OR coalesce(attr('span.a')) = '')"));
 });
 
 test("an export names its grouping column and has whole nanoseconds", () => {
   const statement = (by: string) =>
-    exportStatement({ ...planOf({ from: 0, to: 60_000 }, 9, [], 1e9), scope: { service: "s", by } });
+    exportStatement({ ...planOf({ from: 0, to: 60_000 }, 9, REQUESTS, 1e9), scope: { service: "s", by } });
   assert.match(statement("customer"), /^SELECT label AS "customer", calls, errors, round\(p50_nanos\)::BIGINT/);
   assert.match(statement("errors"), /^SELECT label AS "\.errors"/);
   assert.match(statement("per_second"), /^SELECT label AS "\.per_second"/);
@@ -68,7 +69,7 @@ test("an export names its grouping column and has whole nanoseconds", () => {
 
 test("an export has the rates of its table, with the divisor from when the plan was made", () => {
   for (const spans of [9, 1e9]) {
-    const plan = planOf({ from: 0, to: 60_000 }, spans, [], 45_000);
+    const plan = planOf({ from: 0, to: 60_000 }, spans, REQUESTS, 45_000);
     assert.match(exportStatement(plan), /^SELECT .*, per_second, error_ratio\n/);
     for (const statement of [exportStatement(plan), statements(plan)[0]]) {
       assert.match(statement, /calls::DOUBLE \/ (45|CASE WHEN time IS NULL THEN 45 ELSE \d+ END) AS per_second/);

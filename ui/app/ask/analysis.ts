@@ -111,6 +111,19 @@ export function seconds({ from, to }: Range, prefix = ""): Record<string, string
   return { [`${prefix}start`]: String(Math.floor(from / 1000)), [`${prefix}end`]: String(Math.ceil(to / 1000)) };
 }
 
+/** The conditions that select the requests of services. Null means that no condition is needed. */
+export interface Requests {
+  sql: string;
+  /** TraceQL, for the spans whose parent is not of their service. */
+  entries: string | null;
+  /** An approximation in TraceQL, which rollups can answer. */
+  rollups: string | null;
+}
+
+export function requestsIn(range: Range, signal: AbortSignal, service?: string): Promise<Requests> {
+  return json(`/api/requests?${new URLSearchParams({ ...seconds(range), ...(service && { service }) })}`, signal);
+}
+
 export function changes(range: Range, signal: AbortSignal, service?: string): Promise<Changes> {
   return json(`/api/changes?${new URLSearchParams({ ...seconds(range), ...(service && { service }) })}`, signal);
 }

@@ -1,7 +1,7 @@
 // The questions of the first page. Their cost does not grow with the number of spans: no statement reads more than
 // about `READ_MAX` spans. Beyond that, rollups answer the table and the charts, and the lists read a part of the time.
 
-import { type Changes, changes, type Incident } from "../ask/analysis.ts";
+import { type Changes, changes, type Incident, type Requests, requestsIn } from "../ask/analysis.ts";
 import { problemText, type QueryName, queryName, type Row, sql } from "../ask/api.ts";
 import { name as column, ERROR_RATIO, sketchOf, text, time, weighted } from "../ask/sql.ts";
 import { FALLBACKS, oneOf, quote } from "../ask/traceql.ts";
@@ -13,16 +13,8 @@ import { critical, errors, type Failures, type SlowTrace, slowest } from "./list
 export const POINTS = 60;
 /** Up to this number, the spans of the time range are read one by one. */
 const READ_MAX = 3_000_000;
-/** With more services that have no request, all spans count as requests. */
-const NAMED_MAX = 500;
 
 const SERVICE = `"resource.service.name"`;
-const BY = "by (resource.service.name)";
-const ROOT = "nestedSetParent < 0 && kind != client";
-/** Rollups know the kind of a span and whether it is a root, but not whether another service has called it. */
-const REQUEST = `kind = server || kind = consumer || (${ROOT})`;
-/** A client span without a parent is a worker's poll. Other steps lack their parent while their request still runs. */
-const IS_REQUEST = `kind IN ('server', 'consumer', 'unspecified') OR (kind <> 'client' AND parent_span_id IS NULL)`;
 
 /** The name of the group of requests that lack the attribute. The empty string is a value like any other. */
 export const UNSET = "\0";
@@ -66,10 +58,7 @@ export function overallSteps(services: Service[]): (Rates | undefined)[] {
 
 /** How the requests are counted. */
 export interface Plan {
-  /** The filter by which rollups find requests. */
-  requests: string;
-  /** The services without a span that looks like a request. */
-  unmarked: string[];
+  requests: Requests;
   /** The time of the totals. */
   range: Range;
   /** The time from the first to the last span, if it is known. */
@@ -129,10 +118,8 @@ export interface Table extends Plan {
   silentFrom?: number;
 }
 
-/** `unmarked` are the services without a span that looks like a request. All of their spans count. */
-export function planOf(shown: Range, spans: number, unmarked: string[], now: number, points = POINTS): Plan {
+export function planOf(shown: Range, spans: number, requests: Requests, now: number, points = POINTS): Plan {
   const isExact = spans <= READ_MAX;
-  const named = unmarked.length > 0 ? ` || resource.service.name =~ ${oneOf(unmarked)}` : "";
   // Rollups answer only for whole minutes.
   const range = isExact ? shown : wholeSteps(shown, MINUTE_MS);
   const stepMs = Math.max(stepOf(range, points) * 1000, isExact ? 0 : MINUTE_MS);
@@ -140,15 +127,7 @@ export function planOf(shown: Range, spans: number, unmarked: string[], now: num
   // Unlike a metrics query, SQL also returns the step that is still filling. It would look like a drop.
   const arrived = now - ARRIVAL_MS;
   const grid = { from, to: Math.min(to, Math.max(from + stepMs, arrived - (arrived % stepMs))) };
-  return {
-    requests: unmarked.length > NAMED_MAX ? "{ }" : `{ ${REQUEST}${named} }`,
-    unmarked,
-    range,
-    now,
-    grid,
-    stepMs,
-    isExact,
-  };
+  return { requests, range, now, grid, stepMs, isExact };
 }
 
 /** The divisor of a plan's rates: the seconds of its range that have spans. */
@@ -212,17 +191,14 @@ function percentiles(sketch: string): string {
   return [50, 95, 99].map((share) => `sketch_percentile(${sketch}, ${share / 100}) AS p${share}_nanos`).join(", ");
 }
 
-function entries({ range: { from, to }, unmarked }: Plan): string {
-  const named = unmarked.length > 0 ? ` OR ${SERVICE} IN (${unmarked.map(text).join(", ")})` : "";
-  const isRequest = unmarked.length > NAMED_MAX ? "" : ` AND (${IS_REQUEST}${named})`;
-  return `spans WHERE is_entry${isRequest} AND start_time >= ${time(from)} AND start_time < ${time(to)}`;
+function entries({ range: { from, to }, requests }: Plan): string {
+  return `spans WHERE ${requests.sql} AND start_time >= ${time(from)} AND start_time < ${time(to)}`;
 }
 
-/** The search for the requests of a service that meet `condition`. It follows {@link entries}, or the rollups' filter. */
-export function requestsQuery({ isExact, unmarked }: Plan, service: string, condition: string): string {
-  const isUnmarked = unmarked.length > NAMED_MAX || unmarked.includes(service);
-  const kinds = isExact ? `${REQUEST} || kind = unspecified` : REQUEST;
-  const spans = `{ ${condition}${isUnmarked ? "" : ` && (${kinds})`} }`;
+/** The search for the requests of a service that meet `condition`. */
+export function requestsQuery({ isExact, requests }: Plan, service: string, condition: string): string {
+  const kinds = isExact ? requests.entries : requests.rollups;
+  const spans = `{ ${condition}${kinds ? ` && (${kinds})` : ""} }`;
   return isExact ? `{ resource.service.name = ${quote(service)} } !> ${spans}` : spans;
 }
 
@@ -241,8 +217,8 @@ GROUP BY ${alias}, ROLLUP (step_start)`;
 function fromRollups(plan: Plan, perStep: boolean): string {
   const { range, grid, stepMs } = plan;
   const { by, key, alias, filter } = grouping(plan);
-  const isRequest = plan.requests.slice(1, -1).trim();
-  const requests = filter ? `{ ${isRequest && `(${isRequest}) && `}${filter} }` : plan.requests;
+  const kinds = plan.requests.rollups ?? "";
+  const requests = `{ ${kinds && filter ? `(${kinds}) && ${filter}` : kinds || filter} }`;
   const table = (query: string) => (perStep ? series(query, grid, stepMs) : series(query, range));
   const keys = `${key} AS ${alias}${perStep ? ", time" : ""}`;
   const shares = perStep ? [95] : [50, 95, 99];
@@ -323,29 +299,11 @@ export function trimmed(table: Table): Table {
   return { ...table, services: services.map(cut), grid: { from, to: grid.from + end * stepMs } };
 }
 
-/** Returns the services that have spans, but no request. Some senders give their spans no kind. */
-async function unmarkedServices(range: Range, signal: AbortSignal): Promise<string[]> {
-  const counts = (query: string) =>
-    `${series(query, wholeSteps(range, MINUTE_MS))} WHERE value > 0 AND ${SERVICE} IS NOT NULL`;
-  const withoutServers = await sql(
-    `SELECT ${SERVICE} AS service FROM ${counts("{ } | count_over_time() by (resource.service.name, kind)")}
-     GROUP BY 1 HAVING NOT bool_or(kind IN ('server', 'consumer')) ORDER BY 1`,
-    signal,
-  );
-  if (withoutServers.length === 0) return [];
-  const withRoots = await sql(
-    `SELECT ${SERVICE} AS service FROM ${counts(`{ ${ROOT} } | count_over_time() ${BY}`)}`,
-    signal,
-  );
-  const marked = new Set(withRoots.map(({ service }) => service));
-  const rows = withoutServers.filter(({ service }) => !marked.has(service)).slice(0, NAMED_MAX + 1);
-  return rows.map(({ service }) => String(service));
-}
-
-/** Counts the spans and chooses the plan. `part` is an interval that is small enough to scan. */
-export async function planFor(asked: Range, isWhole: boolean, signal: AbortSignal) {
-  const [counted, unmarked] = await Promise.all([volume(asked, signal), unmarkedServices(asked, signal)]);
-  const plan = planOf(isWhole ? asked : counted.shown, counted.spans, unmarked, Date.now());
+/** Counts the spans and chooses the plan, for all services or for one. `part` is an interval that is small enough to scan. */
+export async function planFor(asked: Range, isWhole: boolean, signal: AbortSignal, service?: string) {
+  const minutes = wholeSteps(asked, MINUTE_MS);
+  const [counted, requests] = await Promise.all([volume(asked, signal), requestsIn(minutes, signal, service)]);
+  const plan = planOf(isWhole ? asked : counted.shown, counted.spans, requests, Date.now());
   const end = counted.steps.at(-1)?.to ?? asked.to;
   const silentFrom = end + MINUTE_MS < Math.min(asked.to, Date.now()) ? end : undefined;
   return { counted, plan, part: latestPart(counted, READ_MAX), silentFrom };

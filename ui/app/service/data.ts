@@ -49,7 +49,7 @@ export function isGroupable(by: string): boolean {
 
 export function scopedPlan({ plan, part }: Source, scope: Scope): Plan {
   return {
-    ...(plan.isExact || ROLLUP_COLUMNS.has(scope.by) ? plan : planOf(part, 0, plan.unmarked, Date.now())),
+    ...(plan.isExact || ROLLUP_COLUMNS.has(scope.by) ? plan : planOf(part, 0, plan.requests, Date.now())),
     filled: plan.filled,
     scope,
   };
@@ -82,7 +82,7 @@ export async function breakdownOf(source: Source, scope: Scope, signal: AbortSig
   const requests = groups.rows.reduce((sum, { calls }) => sum + calls, 0);
   const points = Math.min(POINTS, Math.max(POINTS_MIN, requests / REQUESTS_PER_POINT));
   const plan = groups.plan.isExact
-    ? planOf(groups.plan.range, 0, groups.plan.unmarked, Date.now(), points)
+    ? planOf(groups.plan.range, 0, groups.plan.requests, Date.now(), points)
     : groups.plan;
   const series = values.length > 0 ? await services({ ...plan, scope: { ...scope, values } }, signal) : [];
   return { groups, plan, series };

@@ -46,7 +46,7 @@ function Service({ service }: { service: string }) {
   const planned = useLoad<Planned>(
     async (signal, _, isRefresh) => {
       const within = rangeNow();
-      const source = await planFor(within, Boolean(whole), signal);
+      const source = await planFor(within, Boolean(whole), signal, service);
       return { ...source, plan: await withFilled(source.plan, source.counted, signal), within, isRefresh };
     },
     [asked, whole],
