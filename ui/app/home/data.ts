@@ -99,17 +99,18 @@ export const ROLLUP_COLUMNS = new Map([
   ["name", "name"],
 ]);
 
-/** The grouping key of a plan, and the conditions to append in SQL (`where`) and in TraceQL (`filter`). */
+/** The grouping key of a plan, its `stored` column if it has one, and the conditions to append in SQL (`where`) and in TraceQL (`filter`). */
 function grouping({ scope }: Plan) {
   const by = scope?.by ?? "resource.service.name";
   const attributes = [by, FALLBACKS.get(by) ?? []].flat().map((name) => `attr(${text(name)})`);
-  const key = `coalesce(${ROLLUP_COLUMNS.has(by) ? `${ROLLUP_COLUMNS.get(by)}, ''` : attributes.join(", ")})`;
-  if (!scope) return { by, key, alias: "service", where: "", filter: "" };
+  const stored = ROLLUP_COLUMNS.get(by);
+  const key = `coalesce(${stored ? `${stored}, ''` : attributes.join(", ")})`;
+  if (!scope) return { by, stored, key, alias: "service", where: "", filter: "" };
   const { service, values } = scope;
   const groups = values?.map((value) => (value === UNSET ? `${key} IS NULL` : `${key} = ${text(value)}`));
   const where = ` AND ${SERVICE} = ${text(service)}${groups ? ` AND (${groups.join(" OR ")})` : ""}`;
   const filter = `resource.service.name = ${quote(service)}${values ? ` && ${by} =~ ${oneOf(values)}` : ""}`;
-  return { by, key, alias: "label", where, filter };
+  return { by, stored, key, alias: "label", where, filter };
 }
 
 export interface Table extends Plan {
@@ -205,12 +206,13 @@ export function requestsQuery({ isExact, requests }: Plan, service: string, cond
 /** Reads the spans once: the row of a service, which has no time, is added up from its steps. */
 function fromSpans(plan: Plan): string {
   const { grid, stepMs } = plan;
-  const { key, alias, where } = grouping(plan);
+  const { stored, key, alias, where } = grouping(plan);
   const step = `INTERVAL '${stepMs} milliseconds'`;
-  // Adding an interval is slow, so it is done for each step and not for each span.
+  // Adding an interval and replacing nulls are slow, so they are done for each step and not for each span.
   return `SELECT ${alias}, step_start + ${step} AS time, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
-FROM (SELECT ${key} AS ${alias}, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) AS step_start, ${SKETCH} AS sketch
-  FROM ${entries(plan)}${where} GROUP BY 1, 4)
+FROM (SELECT ${stored ? "coalesce(CAST(grouped AS VARCHAR), '')" : "grouped"} AS ${alias}, calls, errors, step_start, sketch
+  FROM (SELECT ${stored ?? key} AS grouped, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) AS step_start, ${SKETCH} AS sketch
+    FROM ${entries(plan)}${where} GROUP BY 1, 4))
 GROUP BY ${alias}, ROLLUP (step_start)`;
 }
 

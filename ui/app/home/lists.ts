@@ -12,9 +12,12 @@ const SERVICE = `coalesce("resource.service.name", '') AS service`;
 
 /** Returns the share that each service has of all critical paths. */
 export async function critical(range: Range, signal: AbortSignal): Promise<Map<string, number>> {
+  // The server groups a stored column by its dictionary, so nulls are replaced only afterwards.
   const rows = await sql(
     `SELECT service, nanos / nullif(sum(nanos) OVER (), 0) AS part FROM (
-       SELECT ${SERVICE}, sum(critical_path_nanos * weight) AS nanos FROM critical_path(NULL, ${within(range)}) GROUP BY 1)`,
+       SELECT coalesce(CAST(grouped AS VARCHAR), '') AS service, sum(own_nanos) AS nanos FROM (
+         SELECT "resource.service.name" AS grouped, sum(critical_path_nanos * weight) AS own_nanos
+         FROM critical_path(NULL, ${within(range)}) GROUP BY 1) GROUP BY 1)`,
     signal,
   );
   return new Map(rows.map((row) => [String(row.service), Number(row.part)]));
