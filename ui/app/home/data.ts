@@ -271,7 +271,11 @@ export function totalsOf(row: Row): Totals {
 /** The totals and time series of each service, or of each group in the plan's scope. */
 export async function services(plan: Plan, signal: AbortSignal, name?: QueryName): Promise<Service[]> {
   const asked = statements(plan).map((statement, at) => sql(statement, signal, at === 0 ? name : undefined));
-  const rows = (await Promise.all(asked)).flat();
+  return servicesOf(plan, (await Promise.all(asked)).flat());
+}
+
+/** Reads the rows of {@link statements}. */
+export function servicesOf(plan: Plan, rows: Row[]): Service[] {
   const figuresOf = (row: Row): Figures => ({
     ...totalsOf(row),
     overall: { perSecond: Number(row.overall_per_second), errorRatio: Number(row.overall_error_ratio) },

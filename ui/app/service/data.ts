@@ -1,6 +1,6 @@
 // The queries of the service page. They count requests as Home does, and within the same scan limit.
 
-import { sql } from "../ask/api.ts";
+import { type Row, sql } from "../ask/api.ts";
 import { attribute, equalsUntyped, FALLBACKS, quote } from "../ask/traceql.ts";
 import {
   type Plan,
@@ -10,7 +10,9 @@ import {
   requestsQuery,
   type Scope,
   services,
+  servicesOf,
   servicesStatement,
+  statements,
   type Totals,
   totalsOf,
   UNSET,
@@ -20,6 +22,8 @@ import type { Range } from "../time.ts";
 
 /** An attribute can have any cardinality. */
 export const GROUPS_MAX = 200;
+/** The totals and the steps of that many groups. */
+const ROWS_MAX = GROUPS_MAX * (POINTS + 10);
 /** With little traffic, charts use wider steps. Narrow ones would be mostly empty. */
 const REQUESTS_PER_POINT = 5;
 const POINTS_MIN = 15;
@@ -58,6 +62,10 @@ export function scopedPlan({ plan, part }: Source, scope: Scope): Plan {
 export async function groupsOf(source: Source, scope: Scope, signal: AbortSignal): Promise<Groups> {
   const plan = scopedPlan(source, scope);
   const rows = await sql(`${servicesStatement(plan)} ORDER BY calls DESC, 1 LIMIT ${GROUPS_MAX + 1}`, signal);
+  return groupsIn(rows, source, plan, scope);
+}
+
+function groupsIn(rows: Row[], source: Source, plan: Plan, scope: Scope): Groups {
   return {
     plan,
     scope,
@@ -76,14 +84,28 @@ export function charted(rows: Totals[]): string[] {
   return [...new Set(names)].slice(0, COLOURED);
 }
 
+/** Returns the groups, and the lines of all of them if the same scan can afford these. */
+async function groupsWithLines(source: Source, scope: Scope, signal: AbortSignal) {
+  const plan = scopedPlan(source, scope);
+  // A service has few operations, but an attribute may have a value for each request.
+  if (!plan.isExact || !ROLLUP_COLUMNS.has(scope.by)) return { groups: await groupsOf(source, scope, signal) };
+  const rows = await sql(`${statements(plan)[0]} ORDER BY time NULLS FIRST, calls DESC, 1 LIMIT ${ROWS_MAX}`, signal);
+  const totals = rows.filter(({ time }) => !time);
+  const lines = rows.length < ROWS_MAX ? servicesOf(plan, rows) : undefined;
+  return { groups: groupsIn(totals, source, plan, scope), lines };
+}
+
 export async function breakdownOf(source: Source, scope: Scope, signal: AbortSignal) {
-  const groups = await groupsOf(source, scope, signal);
+  const { groups, lines } = await groupsWithLines(source, scope, signal);
   const values = charted(groups.rows);
   const requests = groups.rows.reduce((sum, { calls }) => sum + calls, 0);
   const points = Math.min(POINTS, Math.max(POINTS_MIN, requests / REQUESTS_PER_POINT));
   const plan = groups.plan.isExact
     ? planOf(groups.plan.range, 0, groups.plan.requests, Date.now(), points)
     : groups.plan;
+  if (lines && plan.stepMs === groups.plan.stepMs) {
+    return { groups, plan: groups.plan, series: lines.filter(({ name }) => values.includes(name)) };
+  }
   const series = values.length > 0 ? await services({ ...plan, scope: { ...scope, values } }, signal) : [];
   return { groups, plan, series };
 }
