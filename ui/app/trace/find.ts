@@ -28,7 +28,9 @@ export function useFind({ id, spans }: Loaded, words: string): Finding {
       const rows = await sql(`SELECT span_id FROM traceql(${text(query)}) WHERE trace_id = ${text(id)}`, signal);
       return rows.map((row) => String(row.span_id));
     };
-    const wanted = new Set(await (isTraceql(typed) ? search(typed) : matchesOf(await readingOf(typed, signal), search)));
+    const wanted = new Set(
+      await (isTraceql(typed) ? search(typed) : matchesOf(await readingOf(typed, signal), search)),
+    );
     const marks = known.map((mark, span) => (mark || wanted.has(spans.spanId(span)) ? 1 : 0));
     return { marks, count: marks.reduce((sum, mark) => sum + mark, 0) };
   };

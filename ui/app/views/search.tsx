@@ -232,7 +232,13 @@ function Results({ input, search, within, run, setBusy, tryAsText }: ResultsProp
           {found?.spans === 0 ? (
             isDone &&
             more && (
-              <more.Nothing query={query} range={within} utc={utc} text={isText ? typed : ""} across={reading?.across} />
+              <more.Nothing
+                query={query}
+                range={within}
+                utc={utc}
+                text={isText ? typed : ""}
+                across={reading?.across}
+              />
             )
           ) : isPicture ? (
             <>
