@@ -121,7 +121,10 @@ fn pairs_of(mut rest: &str) -> Option<Vec<String>> {
     let mut parts = Vec::new();
     loop {
         let found = PAIR.captures(rest)?;
-        let operator = if &found[2] == "==" { "=" } else { &found[2] };
+        let operator = match &found[2] {
+            "==" => "=",
+            operator => operator,
+        };
         let words = found.get(4).map_or("", |words| words.as_str());
         parts.push(pair_of(&found[1], operator, &found[3], words)?);
         let Some(separator) = found.get(5) else { return Some(parts) };
