@@ -401,6 +401,14 @@ fn the_condition_of_a_failure_finds_the_spans_with_its_reason() {
         }
         let found = rows(&shop, groups);
         assert_eq!(found.len(), expected.len(), "{found:?}");
+        // Of these spans, the scan loads no events.
+        let with_messages =
+            "SELECT min(failure('reason')) AS least FROM spans WHERE status_message <> ''";
+        assert_eq!(rows(&shop, with_messages), [json!({ "least": "no order 10" })]);
+        let filtered = "SELECT failure('code') AS code, failure('message') AS message FROM spans \
+                        WHERE failure('reason') LIKE '%k5'";
+        let only = &rows(&shop, filtered)[0];
+        assert!(only["code"].is_null() && only["message"] == "S3Error: no key k5", "{only}");
         for (row, (reason, spans, equal)) in found.iter().zip(expected) {
             let matching = |column: &str| {
                 matches(&shop, &json!(format!("{{ {} }}", row[column].as_str().unwrap())))

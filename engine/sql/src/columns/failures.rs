@@ -2,7 +2,10 @@
 
 use std::{iter, sync::Arc};
 
-use arrow::array::{ArrayRef, StringViewBuilder};
+use arrow::{
+    array::{ArrayRef, BooleanBufferBuilder, StringViewBuilder},
+    buffer::BooleanBuffer,
+};
 use serde::{Deserialize, Serialize};
 use skein_base::{
     error::Result,
@@ -61,9 +64,31 @@ impl FailurePart {
         if self == Self::Message { Vec::new() } else { Code::all_keys().collect() }
     }
 
-    pub(super) fn add_needs(self, needs: &mut ColumnNeeds, source: &SourceRef) {
+    /// Adds the columns from which [`unexplained`](Self::unexplained) is computed.
+    pub(crate) fn add_status_needs(needs: &mut ColumnNeeds, source: &SourceRef) {
         needs.add_field(&STATUS, source);
         needs.add_field(&MESSAGE, source);
+    }
+
+    /// Returns the selected spans whose events and attributes this part reads. Errors: those of
+    /// [`Frame::vector`].
+    pub(crate) fn unexplained(self, frame: &Frame, selection: &Selection) -> Result<BooleanBuffer> {
+        let statuses = frame.vector(&STATUS)?;
+        let messages = frame.vector(&MESSAGE)?;
+        let is_blank = |row: usize| text_at(&messages, row).is_none_or(|it| it.trim().is_empty());
+        let rows = selection.rows(frame.len());
+        let mut bits = BooleanBufferBuilder::new(frame.len());
+        bits.append_n(frame.len(), false);
+        for row in rows.values().iter().map(|&row| row as usize) {
+            if has_failed(&statuses, row) && (self == Self::Code || is_blank(row)) {
+                bits.set_bit(row, true);
+            }
+        }
+        Ok(bits.finish())
+    }
+
+    pub(super) fn add_needs(self, needs: &mut ColumnNeeds, source: &SourceRef) {
+        Self::add_status_needs(needs, source);
         for key in self.event_keys() {
             needs.add_field(&field(AttributeScope::Event, key), source);
         }
@@ -77,13 +102,16 @@ impl FailurePart {
     pub(super) fn values(self, frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
         let statuses = frame.vector(&STATUS)?;
         let messages = frame.vector(&MESSAGE)?;
-        let of_events = &Attributes::of(frame, AttributeScope::Event, self.event_keys())?;
-        let of_spans = &Attributes::of(frame, AttributeScope::Span, self.span_keys())?;
+        // Unless a span needs them, the scan has not loaded events and attributes.
+        let are_loaded = self.unexplained(frame, selection)?.count_set_bits() > 0;
+        let loaded = |keys: Vec<&'static str>| if are_loaded { keys } else { Vec::new() };
+        let of_events = &Attributes::of(frame, AttributeScope::Event, loaded(self.event_keys()))?;
+        let of_spans = &Attributes::of(frame, AttributeScope::Span, loaded(self.span_keys()))?;
         let offsets = frame.loaded_events().map(|list| list.value_offsets());
         let rows = selection.rows(frame.len());
         let mut texts = StringViewBuilder::with_capacity(rows.len());
         for row in rows.values().iter().map(|&row| row as usize) {
-            if statuses.get(row) != Value::Status(Status::Error) {
+            if !has_failed(&statuses, row) {
                 texts.append_null();
                 continue;
             }
@@ -105,6 +133,10 @@ impl FailurePart {
         }
         Ok(Arc::new(texts.finish()))
     }
+}
+
+fn has_failed(statuses: &Vector, row: usize) -> bool {
+    statuses.get(row) == Value::Status(Status::Error)
 }
 
 fn field(scope: AttributeScope, key: &str) -> FieldRef {

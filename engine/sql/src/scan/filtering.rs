@@ -18,7 +18,7 @@ use skein_traceql::{AttributeScope, FieldExpr, FieldRef};
 
 use super::{Condition, SpanRows, SqlScan, rows_of};
 use crate::{
-    columns::{Content, Selection, SqlColumn},
+    columns::{Content, FailurePart, Selection, SqlColumn},
     llm_calls::may_have_calls,
     llm_messages::read_histories,
 };
@@ -194,12 +194,39 @@ pub(super) async fn load(
     for column in columns.iter().filter(|column| column.content != Content::LlmHistory) {
         // Events and links are selected by their positions among those of all rows.
         let is_partly = selected.level == FieldLevel::Span && column.reads_only_its_rows();
-        column.add_needs(if is_partly { &mut partly } else { &mut whole }, frame.source());
+        let needs = if is_partly { &mut partly } else { &mut whole };
+        match column.content {
+            Content::Failure(_) => FailurePart::add_status_needs(needs, frame.source()),
+            _ => column.add_needs(needs, frame.source()),
+        }
     }
     if selected.spans.is_none() {
         whole.add_all(&partly);
-        return frame.load(&whole, metrics).await;
+        frame.load(&whole, metrics).await?;
+    } else {
+        frame.load(&whole, metrics).await?;
+        frame.load_rows(&partly, &selected.bits(frame.len()), metrics).await?;
     }
-    frame.load(&whole, metrics).await?;
-    frame.load_rows(&partly, &selected.bits(frame.len()), metrics).await
+    let Some((needs, rows)) = needs_of_failures(frame, columns, selected)? else { return Ok(()) };
+    frame.load_rows(&needs, &rows, metrics).await
+}
+
+/// Returns what `failure()` reads besides the status, and of which spans. Events are large, and a span
+/// with a status message does not need them.
+fn needs_of_failures(
+    frame: &Frame,
+    columns: &[SqlColumn],
+    selected: &Selection,
+) -> Result<Option<(ColumnNeeds, BooleanBuffer)>> {
+    let mut found: Option<(ColumnNeeds, BooleanBuffer)> = None;
+    for column in columns {
+        let Content::Failure(part) = column.content else { continue };
+        let own = part.unexplained(frame, selected)?;
+        if own.count_set_bits() > 0 {
+            let (needs, rows) = found.get_or_insert_with(|| (ColumnNeeds::default(), own.clone()));
+            column.add_needs(needs, frame.source());
+            *rows = &*rows | &own;
+        }
+    }
+    Ok(found)
 }
