@@ -426,6 +426,43 @@ fn the_condition_of_a_failure_finds_the_spans_with_its_reason() {
 }
 
 #[test]
+fn the_condition_of_a_call_target_finds_its_calls() {
+    let call = |key: &'static str, value: &str| Step::new(1, "web", "GET", CLIENT).with(key, value);
+    let shop = shop_with(vec![vec![
+        Step::new(0, "web", "GET /", SERVER).with("server.address", "web"),
+        call("url.full", "https://ann:secret@pay.example/a?b"),
+        call("url.full", "http://pay.example#top"),
+        call("url.full", "http://pay.example.org/a"),
+        call("url.full", "/a/b/c"),
+        call("server.address", "db").with("db.system", "mysql").with("server.port", 3306),
+        call("db.system", "redis").with("net.peer.port", "3306"),
+    ]]);
+    let groups = "SELECT call_target('name') AS target, call_target('condition') AS term, \
+                  count(*) AS n FROM spans WHERE call_target('name') IS NOT NULL \
+                  GROUP BY 1, 2 ORDER BY 1";
+    let ports = "SELECT call_target('port') AS port, call_target('port_condition') AS term, \
+                 count(*) AS n FROM spans WHERE call_target('port') IS NOT NULL GROUP BY 1, 2";
+    let targets = [("db", 1), ("pay.example", 2), ("pay.example.org", 1), ("redis", 1)];
+    for is_flushed in [false, true] {
+        if is_flushed {
+            shop.client().flush();
+        }
+        for (statement, column, expected) in
+            [(groups, "target", targets.to_vec()), (ports, "port", vec![("3306", 2)])]
+        {
+            let found = rows(&shop, statement);
+            assert_eq!(found.len(), expected.len(), "{found:?}");
+            for (row, (value, calls)) in found.iter().zip(expected) {
+                let search = json!(format!("{{ {} }}", row["term"].as_str().unwrap()));
+                assert_eq!(row[column], value);
+                assert_eq!(row["n"], calls, "{row}");
+                assert_eq!(matches(&shop, &search), calls, "{row}");
+            }
+        }
+    }
+}
+
+#[test]
 fn polls_are_no_requests_and_a_service_without_kinds_has_some() {
     let request = vec![
         Step::new(0, "web", "GET /", SERVER),

@@ -2,7 +2,7 @@
 //! it ran, and how it ended. In each list, the first attribute that a span has decides.
 //!
 //! Rollup tables take dimensions from these lists by position, so reordering one needs a new table version.
-//! `ui/app/ask/conventions.ts` repeats the lists that the web UI needs, and a test compares them.
+//! `ui/app/ask/traceql.ts` repeats the attributes of versions and pods, and a test compares them.
 
 /// The service at the other end of a call, in the conventions before 1.39.
 pub const PEER_SERVICE: &str = "peer.service";
@@ -203,22 +203,10 @@ mod tests {
     }
 
     #[test]
-    fn the_web_ui_has_the_same_lists() {
-        let script = include_str!("../../../ui/app/ask/conventions.ts");
-        let script: String = script.split_whitespace().collect();
-        let script = script.replace(",]", "]");
-        let hosts = TARGET.iter().take_while(|(_, form)| *form == TargetForm::Host);
-        let hosts: Vec<&str> = hosts.map(|(key, _)| *key).collect();
-        assert_eq!([&hosts[..], &URL, &DATABASE_SYSTEM].concat(), TARGET.map(|(key, _)| key));
-        let lists: [(&str, &[&str]); 4] = [
-            ("HOST_KEYS", &hosts),
-            ("URL_KEYS", &URL),
-            ("DATABASE_KEYS", &DATABASE_SYSTEM),
-            ("PORT_KEYS", &PORT),
-        ];
-        for (name, keys) in lists {
-            let declaration = format!("const{name}:string[]={keys:?};").replace(' ', "");
-            assert!(script.contains(&declaration), "{declaration}");
+    fn the_web_ui_has_the_same_fallbacks() {
+        let script = include_str!("../../../ui/app/ask/traceql.ts");
+        for key in VERSION.into_iter().chain(POD) {
+            assert!(script.contains(&format!("\"resource.{key}\"")), "{key}");
         }
     }
 }

@@ -112,10 +112,10 @@ fn unknown_column(error: &DataFusionError) -> Option<String> {
                 .to_owned(),
         );
     }
-    if field.name.starts_with("failure(") {
-        return Some(
-            "failure() needs the table spans: call it in the subquery that reads it".to_owned(),
-        );
+    if let Some((function @ ("failure" | "call_target"), _)) = field.name.split_once('(') {
+        return Some(format!(
+            "{function}() needs the table spans: call it in the subquery that reads it"
+        ));
     }
     // The optimiser has lost a column of a subquery while turning it into a join.
     if ["__correlated_sq", "__scalar_sq", "__subquery_"]

@@ -383,7 +383,7 @@ impl SqlStatement {
             written_needs,
             attr_keys: calls
                 .into_iter()
-                .filter(|it| it.level == FieldLevel::Span && it.failure.is_none())
+                .filter(|it| it.level == FieldLevel::Span && it.derived.is_none())
                 .map(|it| it.key)
                 .collect(),
             text,

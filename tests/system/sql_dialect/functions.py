@@ -40,6 +40,7 @@ FORMS = {
         «typeof(duration_nanos)¦'Int64'»; «arrow_typeof("span.ratio")¦'Float64'»; array_to_string(split(name, '/'), '-');
         «without_ids(kind || ' 77 of job-x1')¦kind || ' {*} of {*}'»;
         «failure('condition')¦CASE WHEN status = 'error' THEN 'statusMessage = ""' END»;
+        «coalesce(call_target('name'), 'none')¦'none'»;
         «attr('code')¦"span.code"::text»; «attr_list('route')[1]¦"span.route"»; «attr('rare.query')¦"span.rare.query"»;
         json_extract(<json>, '$.n')::text; json_extract_path(<json>, 'n')::text; json_extract_path_text(<json>, 'model');
         «json_as_text¦json_extract_string»(<json>, 'model'); «json_get_json¦json_extract»(<json>, 'n')::text;

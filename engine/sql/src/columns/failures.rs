@@ -1,6 +1,6 @@
 //! The columns behind `failure('part')`: the [reason](skein_base::failures) of each failed span.
 
-use std::{iter, sync::Arc};
+use std::sync::Arc;
 
 use arrow::{
     array::{ArrayRef, BooleanBufferBuilder, StringViewBuilder},
@@ -17,7 +17,10 @@ use skein_source::SourceRef;
 use skein_spans::value::Value;
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Status, quoted};
 
-use super::Selection;
+use super::{
+    Selection,
+    attribute_texts::{Attributes, any_equal, field, text_at},
+};
 
 const STATUS: FieldRef = FieldRef::Intrinsic(Intrinsic::Status);
 const MESSAGE: FieldRef = FieldRef::Intrinsic(Intrinsic::StatusMessage);
@@ -139,35 +142,6 @@ fn has_failed(statuses: &Vector, row: usize) -> bool {
     statuses.get(row) == Value::Status(Status::Error)
 }
 
-fn field(scope: AttributeScope, key: &str) -> FieldRef {
-    FieldRef::Attribute { scope, name: key.to_owned() }
-}
-
-/// Some attributes of all spans, or of all events, of a frame.
-struct Attributes(Vec<(&'static str, Vector)>);
-
-impl Attributes {
-    fn of(frame: &Frame, scope: AttributeScope, keys: Vec<&'static str>) -> Result<Self> {
-        let mut vectors = Vec::new();
-        for key in keys {
-            vectors.push((key, frame.vector(&field(scope, key))?));
-        }
-        Ok(Self(vectors))
-    }
-
-    fn text(&self, key: &str, at: usize) -> Option<String> {
-        let (_, vector) = self.0.iter().find(|(own, _)| *own == key)?;
-        text_at(vector, at)
-    }
-}
-
-fn text_at(vector: &Vector, at: usize) -> Option<String> {
-    match vector.single(at) {
-        Value::Nil => None,
-        value => Some(value.to_string()).filter(|text| !text.is_empty()),
-    }
-}
-
 /// The rest of an event's text is usually a stack trace.
 fn shown(reason: Reason) -> String {
     let text = reason.to_string();
@@ -218,19 +192,8 @@ fn condition(
                 terms.push(if is_class { equality(&own, &text) } else { compare(&own, &text) });
             }
         }
-        Some(Reason::Code(code)) => terms.push(code_condition(&code)),
+        Some(Reason::Code(code)) => terms.push(any_equal(code.keys, &code.value)),
         Some(Reason::Status(_)) | None => {}
     }
     terms.join(" && ")
-}
-
-/// Some SDKs send a number as a string, and the attribute may have any of its names.
-fn code_condition(code: &Code) -> String {
-    let number = code.value.parse::<i64>().ok();
-    let literals = iter::once(quoted(&code.value)).chain(number.map(|number| number.to_string()));
-    let mut terms = Vec::new();
-    for literal in literals {
-        terms.extend(code.keys.iter().map(|key| format!("span.{key} = {literal}")));
-    }
-    format!("({})", terms.join(" || "))
 }

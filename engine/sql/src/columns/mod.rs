@@ -7,14 +7,17 @@
 //! | `values` | the values of a column in these rows |
 //! | `whole`, `whole_json` | the columns of `whole_spans`; attributes, events and links as JSON |
 //! | `other_attributes` | the attributes that no other column of a row shows, as JSON |
-//! | `failures` | the reasons of failed spans |
+//! | `failures`, `targets` | the reasons of failed spans; the servers that client spans call |
+//! | `attribute_texts` | how these two read attributes |
 //! | `ranges` | the least and greatest values in a row group, without reading it |
 
+mod attribute_texts;
 mod failures;
 mod other_attributes;
 mod ranges;
 mod selection;
 mod tables;
+mod targets;
 mod values;
 mod whole;
 mod whole_json;
@@ -41,10 +44,12 @@ pub use self::{
         llm_call_columns, service_columns, span_columns, span_columns_with, trace_columns,
         tree_columns,
     },
+    targets::TargetPart,
     whole::{SharedField, SpanField, WholeField, whole_span_columns},
 };
 pub(super) use self::{
     tables::{linked_span_columns, llm_history_columns},
+    targets::target_condition,
     values::weight_of,
 };
 use super::{
@@ -163,6 +168,8 @@ pub enum Content {
     OtherAttributes(Arc<OtherAttributes>),
     /// A part of the reason why the span has failed.
     Failure(FailurePart),
+    /// A part of the target of a client span.
+    Target(TargetPart),
     /// The number of the spanset in its trace.
     Spanset,
     /// The nanoseconds in which no child of the span runs.
@@ -302,6 +309,7 @@ impl SqlColumn {
                     | LinkSpanId
                     | OtherAttributes(_)
                     | Failure(_)
+                    | Target(_)
             ),
         }
     }
@@ -316,15 +324,15 @@ impl SqlColumn {
 
     /// Returns the column of an attribute of the span or, if it has none, of its resource. Values
     /// of any type are text. The key may begin with its scope, as the name of a column does, unless
-    /// `sources` have an attribute of this very name (`span.kind`). A call of `failure()` has a column
-    /// of its own kind.
+    /// `sources` have an attribute of this very name (`span.kind`). Calls of `failure()` and
+    /// `call_target()` have columns of their own kinds.
     pub(super) fn of_call(
         call: &AttrCall,
         sources: &[SourceRef],
         indexed: &[IndexedColumn],
     ) -> Self {
-        if let Some(part) = call.failure {
-            return Self::new(call.column_name(), call.kind, Content::Failure(part), true);
+        if let Some(content) = &call.derived {
+            return Self::new(call.column_name(), call.kind, content.clone(), true);
         }
         let key = call.key.as_str();
         let has_key = |source: &SourceRef| {
@@ -380,6 +388,7 @@ impl SqlColumn {
             Content::Whole(field) => return field.add_needs(needs, source),
             Content::OtherAttributes(others) => return others.add_needs(needs, source),
             Content::Failure(part) => return part.add_needs(needs, source),
+            Content::Target(part) => return part.add_needs(needs, source),
             Content::SpanId => &[Column::SpanId],
             Content::ParentSpanId => {
                 &[Column::SpanId, Column::ParentSpanId, Column::ParentDistance]

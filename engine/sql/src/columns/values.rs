@@ -38,6 +38,7 @@ impl SqlColumn {
             Content::Whole(field) => return field.values(frame, selection),
             Content::OtherAttributes(others) => return others.values(frame, selection),
             Content::Failure(part) => return part.values(frame, selection),
+            Content::Target(part) => return part.values(frame, selection),
             Content::Weight => return weights(frame, selection),
             Content::Spanset => {
                 return selection

@@ -7,7 +7,9 @@ use skein_base::conventions::{
     DATABASE_SYSTEM, PEER_NAME, PORT, SERVER_ADDRESS, TargetForm, URL, peer_keys,
 };
 use skein_summary::calls::{Address, Role};
-use skein_traceql::{escaped, quoted};
+use skein_traceql::quoted;
+
+use crate::columns::target_condition;
 
 const FAILED: &str = " && status = error";
 
@@ -51,13 +53,8 @@ fn client_with(keys: &[&str]) -> String {
 /// Returns the conditions for the spans that name their peer as `address` does.
 fn naming(address: &Address<'_>) -> Vec<String> {
     let Address { key, name, .. } = *address;
-    let is_url = |key: &str| peer_keys().any(|it| it.0 == key && it.1 == TargetForm::Url);
-    let mut terms = vec![if is_url(key) {
-        let pattern = format!("[^/]*//([^/]*@)?{}([/?#].*)?", escaped(name));
-        format!("span.{key} =~ {}", quoted(&pattern))
-    } else {
-        format!("span.{key} = {}", quoted(name))
-    }];
+    let form = peer_keys().find(|it| it.0 == key).map_or(TargetForm::Host, |it| it.1);
+    let mut terms = vec![target_condition(key, form, name)];
     let earlier = peer_keys().map(|it| it.0).take_while(|&earlier| earlier != key);
     terms.extend(earlier.map(|key| format!("(span.{key} = nil || span.{key} = \"\")")));
     terms

@@ -1,7 +1,7 @@
 //! `attr('key')` and `attr_list('key')`: any attribute, as a text or as a list of texts.
-//! `failure('part')`: why a span failed. A call with a constant argument is replaced by a column before
-//! the statement is planned. The functions only report an error for other calls, and appear in lists of
-//! functions.
+//! `failure('part')` and `call_target('part')`: why a span failed, and what it calls. A call with a
+//! constant argument is replaced by a column before the statement is planned. The functions only report
+//! an error for other calls, and appear in lists of functions.
 
 use arrow::datatypes::DataType;
 use datafusion::{
@@ -15,27 +15,32 @@ use datafusion::{
 use skein_eval::needs::FieldLevel;
 
 use crate::{
-    columns::{FailurePart, SqlType},
+    columns::{Content, FailurePart, SqlType, TargetPart},
     dialect::selects_of,
     system::documentation,
     walk,
 };
 
 const FAILURE: &str = "failure";
+const CALL_TARGET: &str = "call_target";
 /// The names of the functions, with the types of their results.
-const FUNCTIONS: [(&str, SqlType); 3] =
-    [("attr", SqlType::Text), ("attr_list", SqlType::TextList), (FAILURE, SqlType::Text)];
+const FUNCTIONS: [(&str, SqlType); 4] = [
+    ("attr", SqlType::Text),
+    ("attr_list", SqlType::TextList),
+    (FAILURE, SqlType::Text),
+    (CALL_TARGET, SqlType::Text),
+];
 
 /// A call with a constant key.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct AttrCall {
     function: &'static str,
     pub(crate) kind: SqlType,
     pub(crate) key: String,
     /// Whether the column belongs to the tables of spans, to `events` or to `links`.
     pub(crate) level: FieldLevel,
-    /// Set for a call of `failure()`, whose key names no attribute.
-    pub(crate) failure: Option<FailurePart>,
+    /// Set if the key names no attribute, but a part of what the function derives from several.
+    pub(crate) derived: Option<Content>,
 }
 
 impl AttrCall {
@@ -48,11 +53,13 @@ impl AttrCall {
         match arguments.args.as_slice() {
             [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Value(value)))] => {
                 let key = value.value.clone().into_string()?;
-                if function != FAILURE {
-                    return Some(Self { function, kind, key, level, failure: None });
-                }
-                let failure = Some(FailurePart::named(&key)?);
-                Some(Self { function, kind, key, level: FieldLevel::Span, failure })
+                let derived = match function {
+                    FAILURE => Some(Content::Failure(FailurePart::named(&key)?)),
+                    CALL_TARGET => Some(Content::Target(TargetPart::named(&key)?)),
+                    _ => None,
+                };
+                let level = if derived.is_some() { FieldLevel::Span } else { level };
+                Some(Self { function, kind, key, level, derived })
             }
             _ => None,
         }
@@ -110,7 +117,7 @@ fn nested_level(select: &ast::Select) -> Option<FieldLevel> {
 }
 
 /// Returns the functions.
-pub(super) fn functions() -> [ScalarUDF; 3] {
+pub(super) fn functions() -> [ScalarUDF; 4] {
     FUNCTIONS.map(|(name, kind)| {
         ScalarUDF::new_from_impl(AttrFunction {
             name,
@@ -143,14 +150,14 @@ impl ScalarUDFImpl for AttrFunction {
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let name = self.name;
-        if name == FAILURE {
-            return plan_err!("{}", FailurePart::USAGE);
+        match self.name {
+            FAILURE => plan_err!("{}", FailurePart::USAGE),
+            CALL_TARGET => plan_err!("{}", TargetPart::USAGE),
+            name => plan_err!(
+                "{name}() takes one key as a string in single quotes, and reads that attribute from \
+                 the spans of the queried table"
+            ),
         }
-        plan_err!(
-            "{name}() takes one key as a string in single quotes, and reads that attribute from \
-             the spans of the queried table"
-        )
     }
 
     fn documentation(&self) -> Option<&Documentation> {

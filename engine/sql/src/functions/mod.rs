@@ -53,7 +53,7 @@ pub(super) fn percentile_function() -> ScalarUDF {
     ScalarUDF::new_from_impl(sketch_percentile::SketchPercentile::new())
 }
 
-/// Adds `attr()`, `failure()`, `without_ids()` and the functions that make and read sketches to a session.
+/// Adds `attr()` and its like, `without_ids()` and the functions of sketches to a session.
 pub(super) fn with_scalars_and_aggregates(mut builder: SessionStateBuilder) -> SessionStateBuilder {
     builder.aggregate_functions().get_or_insert_default().push(Arc::new(sketch_function()));
     let without_ids = ScalarUDF::new_from_impl(without_ids::WithoutIds::new());

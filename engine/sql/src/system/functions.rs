@@ -15,7 +15,7 @@ struct Described {
     example: &'static str,
 }
 
-const FUNCTIONS: [Described; 18] = [
+const FUNCTIONS: [Described; 19] = [
     Described {
         name: "attr",
         kind: "scalar",
@@ -31,6 +31,14 @@ const FUNCTIONS: [Described; 18] = [
         description: "Like attr(), but returns a list of strings. A scalar value becomes a list of one \
              element.",
         example: "SELECT count(*) FROM spans WHERE array_has(attr_list('app.flags'), 'dark-mode')",
+    },
+    Described {
+        name: "call_target",
+        kind: "scalar",
+        arguments: "part",
+        description: "What a client span calls. 'name' is the host, the service or the database system. \
+             The other parts are 'condition', 'port' and 'port_condition'.",
+        example: "SELECT call_target('name'), count(*) FROM spans WHERE kind = 'client' GROUP BY 1",
     },
     Described {
         name: "changes",
