@@ -34,6 +34,20 @@ async fn functions_take_whole_traces() {
     check("SELECT count(*) FROM service_graph(NULL, 2, 3)", &["0"]).await;
 }
 
+/// A scan tests for a parent without reading its id, unless the same condition also needs the id.
+#[tokio::test]
+async fn conditions_on_the_parent_id_find_roots_and_children() {
+    for (condition, expected) in [
+        ("parent_span_id IS NULL", "2"),
+        ("parent_span_id IS NOT NULL AND name = 'add'", "1"),
+        ("parent_span_id IS NULL OR name = 'render'", "3"),
+        ("parent_span_id IS NULL OR parent_span_id = '0000000000000001'", "4"),
+        ("nullif(parent_span_id, '0000000000000001') IS NULL", "4"),
+    ] {
+        check(&format!("SELECT count(*) FROM spans WHERE {condition}"), &[expected]).await;
+    }
+}
+
 /// The numbers from 1 to 1,000, in ten groups of a hundred.
 const HUNDREDS: &str = "(SELECT value, (value - 1) / 100 AS hundred FROM generate_series(1, 1000))";
 

@@ -150,6 +150,8 @@ pub enum Content {
     SpanId,
     /// The parent's span id, as 16 hexadecimal digits. Null for a span without a parent.
     ParentSpanId,
+    /// An empty text for a span with a parent id, and null for any other.
+    HasParent,
     StartTime,
     EndTime,
     TraceStartTime,
@@ -393,6 +395,7 @@ impl SqlColumn {
             Content::ParentSpanId => {
                 &[Column::SpanId, Column::ParentSpanId, Column::ParentDistance]
             }
+            Content::HasParent => &[Column::ParentSpanId, Column::ParentDistance],
             Content::StartTime => &[Column::TraceStart, Column::StartOffset],
             Content::EndTime => &[Column::TraceStart, Column::StartOffset, Column::Duration],
             Content::TraceStartTime => &[Column::TraceStart],

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use arrow::{
-    array::{Array, ArrayRef, Float64Array, Int64Array, TimestampNanosecondArray, UInt32Array},
+    array::{
+        Array, ArrayRef, Float64Array, Int64Array, StringArray, TimestampNanosecondArray,
+        UInt32Array,
+    },
     buffer::NullBuffer,
     compute::take,
 };
@@ -57,6 +60,7 @@ impl SqlColumn {
                 return Ok(Arc::new(hex_array(ids.iter().map(|id| id.to_be_bytes()), None)?));
             }
             Content::ParentSpanId => return parent_ids(frame, selection),
+            Content::HasParent => return has_parents(frame, selection),
             Content::StartTime if self.nullable && frame.source().may_lack_starts() => {
                 return Ok(known_times(starts(frame, selection)?));
             }
@@ -319,6 +323,15 @@ fn parent_ids(frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
     let ids = selection.pick(&all);
     let valid = NullBuffer::new(ids.iter().map(|&id| id != 0).collect());
     Ok(Arc::new(hex_array(ids.iter().map(|id| id.to_be_bytes()), Some(valid))?))
+}
+
+fn has_parents(frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
+    let distances = frame.small_ints(Column::ParentDistance)?;
+    let absent_parents = frame.ints(Column::ParentSpanId)?;
+    let has_parent = |row: usize| distances.value(row) > 0 || absent_parents.is_valid(row);
+    let rows = selection.rows(frame.len());
+    let marks = rows.values().iter().map(|&row| has_parent(row as usize).then_some(""));
+    Ok(Arc::new(marks.collect::<StringArray>()))
 }
 
 fn counts(frame: &Frame, column: Column) -> Result<ArrayRef> {

@@ -20,7 +20,10 @@ use datafusion::{
         tree_node::{TreeNode, TreeNodeRecursion},
     },
     logical_expr::{Expr, Operator, Volatility},
-    physical_expr::expressions::{BinaryExpr, Column, Literal},
+    physical_expr::{
+        PhysicalExpr,
+        expressions::{BinaryExpr, Column, IsNotNullExpr, IsNullExpr, Literal},
+    },
 };
 use skein_base::error::{Error, Result};
 use skein_eval::Frame;
@@ -90,6 +93,8 @@ fn is_fit_part(part: &Expr) -> bool {
 #[derive(Debug, Clone)]
 pub struct Condition {
     expression: RowExpression,
+    /// The same over columns that cost less to read.
+    tested: RowExpression,
     /// The values that pass, if the condition compares its only column with a number or a time.
     passing: Option<RangeInclusive<i128>>,
     like: Option<Like>,
@@ -97,8 +102,35 @@ pub struct Condition {
 
 impl From<RowExpression> for Condition {
     fn from(expression: RowExpression) -> Self {
-        Self { passing: passing_values(&expression), like: Like::of(&expression), expression }
+        Self {
+            tested: without_parent_ids(&expression),
+            passing: passing_values(&expression),
+            like: Like::of(&expression),
+            expression,
+        }
     }
+}
+
+/// The id of a parent is read from the ids of all spans, which do not compress. A test for null, as in
+/// any statement on root spans, needs only the tree.
+fn without_parent_ids(expression: &RowExpression) -> RowExpression {
+    let mut columns = expression.columns().to_vec();
+    for (at, column) in columns.iter_mut().enumerate() {
+        if column.content == Content::ParentSpanId && !reads_value(expression.expr(), at) {
+            column.content = Content::HasParent;
+        }
+    }
+    RowExpression::new(columns, Arc::clone(expression.expr()))
+}
+
+/// Returns true if `expr` does more with the column at position `at` than test it for null.
+fn reads_value(expr: &Arc<dyn PhysicalExpr>, at: usize) -> bool {
+    if let Some(column) = expr.downcast_ref::<Column>() {
+        return column.index() == at;
+    }
+    let tests_null = expr.is::<IsNullExpr>() || expr.is::<IsNotNullExpr>();
+    let mut operands = expr.children().into_iter();
+    operands.any(|operand| !(tests_null && operand.is::<Column>()) && reads_value(operand, at))
 }
 
 fn passing_values(expression: &RowExpression) -> Option<RangeInclusive<i128>> {
@@ -123,6 +155,11 @@ impl Condition {
     /// Returns the expression that must be true.
     pub fn expression(&self) -> &RowExpression {
         &self.expression
+    }
+
+    /// Returns the columns that [`holds`](Self::holds) reads.
+    pub(super) fn tested_columns(&self) -> &[SqlColumn] {
+        self.tested.columns()
     }
 
     /// Returns a field and a TraceQL pattern that it matches in each row that passes.
@@ -161,13 +198,13 @@ impl Condition {
         group: usize,
         selected: &Selection,
     ) -> Result<BooleanBuffer> {
-        let [column] = self.expression.columns() else {
-            return true_rows(&self.expression.values(frame, group, selected)?);
+        let [column] = self.tested.columns() else {
+            return true_rows(&self.tested.values(frame, group, selected)?);
         };
         let values = column.stored_values(frame, group, selected)?;
         let test = |values: ArrayRef| {
             let rows = values.len();
-            true_rows(&self.expression.compute(vec![as_type(values, column.kind)?], rows)?)
+            true_rows(&self.tested.compute(vec![as_type(values, column.kind)?], rows)?)
         };
         if *values.data_type() == DataType::Null {
             let passes = test(Arc::new(NullArray::new(1)))?.value(0);

@@ -131,7 +131,7 @@ impl SqlScan {
             if selected.len(frame.len()) == 0 {
                 break;
             }
-            load(frame, condition.expression().columns(), &selected, metrics).await?;
+            load(frame, condition.tested_columns(), &selected, metrics).await?;
             if let Some(rows) = rows_of(&condition.holds(frame, group, &selected)?) {
                 selected.keep(rows)?;
             }

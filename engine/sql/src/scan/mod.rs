@@ -277,7 +277,7 @@ impl SqlScan {
             needs.add_all(&LlmCalls::needs(source));
         }
         let tested = self.open_conditions(source, group).into_iter();
-        let tested = tested.flat_map(|condition| condition.expression().columns());
+        let tested = tested.flat_map(Condition::tested_columns);
         tested.chain(&self.columns).for_each(|column| column.add_needs(&mut needs, source));
         needs
     }
