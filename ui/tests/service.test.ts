@@ -1,19 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { targetOf } from "../app/ask/targets.ts";
 import { exportStatement, planOf, statements, totalsOf, UNSET } from "../app/home/data.ts";
 import { charted, groupCondition, groupLabel, scopedPlan } from "../app/service/data.ts";
 
 const REQUESTS = { sql: "is_entry", entries: "kind = server", rollups: "kind = server" };
 const FIGURES = { calls: 10, errors: 0, perSecond: 1, errorRatio: 0, p50: 1, p95: 1, p99: 1 };
-
-test("a target from a URL drops credentials and matches only its host", () => {
-  const { name, condition } = targetOf("url.full=ann:secret@pay.example");
-  assert.equal(name, "pay.example");
-  const pattern = new RegExp(`^${JSON.parse(condition.split(" =~ ")[1])}$`);
-  assert.match("https://ann:secret@pay.example/v1", pattern);
-  assert.doesNotMatch("https://pay.example.test/pay.example", pattern);
-});
 
 test("with a billion spans, the service page uses rollups or scans a bounded interval", () => {
   const source = { plan: planOf({ from: 0, to: 3_600_000 }, 1e9, REQUESTS, 1e9), part: { from: 0, to: 9000 } };

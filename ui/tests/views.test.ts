@@ -73,7 +73,7 @@ test("a comparison lists the call paths that differ, below their parents", () =>
   const paths = (query: number) =>
     [
       { name: "POST /", depth: 0, longer: 0 },
-      { name: "GET", target: "url.full=ann:secret@carrier", depth: 1, longer: 0 },
+      { name: "GET", target: "carrier", depth: 1, longer: 0 },
       { name: "SELECT", depth: 2, longer: query },
       { name: "send", depth: 1, longer: query / 100 },
     ].map((row) => pairOf({ target: null, ...row } as Row));
@@ -85,10 +85,11 @@ test("a comparison lists the call paths that differ, below their parents", () =>
 });
 
 test("extra time names the operations that matter, and none if the selection is not slower", () => {
+  const target_term = 'span.server.address = "carrier"';
   const rows = (usual: number) =>
     [
-      { service: "web", name: "GET", target: "server.address=carrier", selected: 420, others: 20 },
-      { service: "web", name: "POST /", target: null, selected: 30, others: 25 },
+      { service: "web", name: "GET", target: "carrier", target_term, selected: 420, others: 20 },
+      { service: "web", name: "POST /", target: null, target_term: null, selected: 30, others: 25 },
     ].map((row) => ({ ...row, total: 450, usual }));
   const query = '{ resource.service.name = "web" && name = "GET" && span.server.address = "carrier" }';
   assert.deepEqual(stepsOf(rows(45), false), [

@@ -1,10 +1,8 @@
 // Where the traces of a selection spend more time than those of the other matches.
 
 import { type Row, sql } from "../ask/api.ts";
-import { PORT_KEYS } from "../ask/conventions.ts";
 import { text, within } from "../ask/sql.ts";
-import { PORT, TARGET, targetOf } from "../ask/targets.ts";
-import { equalsUntyped, quote } from "../ask/traceql.ts";
+import { quote } from "../ask/traceql.ts";
 import type { Range } from "../time.ts";
 import { type Box, inBox, matches } from "./data.ts";
 
@@ -50,7 +48,6 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
   const traces = sides.flatMap((rows, side) =>
     rows.map((row) => [text(String(row.trace_id)), side, Number(row.share)]),
   );
-  const ofCall = (column: string) => `CASE WHEN kind = 'client' THEN ${column} END`;
   const mean = (side: number) => `coalesce(sum(nanos * share) FILTER (WHERE side = ${side}), 0)`;
   const inSample = `trace_id IN (${traces.map(([id]) => id).join(", ")})`;
   // The server has named the spans in which an incident arises. Other steps of their traces may be slow because of
@@ -62,11 +59,12 @@ export async function extraTime(query: string, range: Range, box: Box, signal: A
     `WITH sample (id, side, share) AS (VALUES ${traces.map((trace) => `(${trace.join(", ")})`).join(", ")}),
      path AS (
        SELECT trace_id, span_id, "resource.service.name" AS service, name, critical_path_nanos AS nanos,
-         ${ofCall(TARGET)} AS target, ${ofCall(PORT)} AS port
+         call_target('name') AS target, call_target('condition') AS target_term,
+         call_target('port') AS port, call_target('port_condition') AS port_term
        FROM critical_path(NULL, ${within(range)}) WHERE ${inSample}),
      steps AS (
-       SELECT service, name, target, port, ${selected} AS selected, ${mean(1)} AS others
-       FROM path JOIN sample ON trace_id = id ${joinOwn} GROUP BY 1, 2, 3, 4)
+       SELECT service, name, target, target_term, port, port_term, ${selected} AS selected, ${mean(1)} AS others
+       FROM path JOIN sample ON trace_id = id ${joinOwn} GROUP BY 1, 2, 3, 4, 5, 6)
      SELECT *, sum(selected) OVER () AS total, sum(others) OVER () AS usual FROM steps
      ORDER BY selected - others DESC LIMIT ${OPERATIONS_MAX}`,
     signal,
@@ -91,19 +89,18 @@ export function stepsOf(rows: Row[], areSpansSlower: boolean): Step[] {
     .slice(0, SHOWN)
     .map((row) => {
       const [service, name] = [String(row.service ?? ""), String(row.name ?? "")];
-      const peer = row.target ? targetOf(String(row.target)) : undefined;
       const hasOtherPort = rows.some(({ target, port }) => target === row.target && port && port !== row.port);
       const port = hasOtherPort ? String(row.port ?? "") : "";
       const terms = [
         service && `resource.service.name = ${quote(service)}`,
         `name = ${quote(name)}`,
-        peer?.condition,
-        port && `(${PORT_KEYS.map((key) => equalsUntyped(`span.${key}`, port)).join(" || ")})`,
+        row.target_term,
+        port && row.port_term,
       ];
       return {
         service,
         name,
-        target: [peer?.name, port].filter(Boolean).join(":"),
+        target: [row.target, port].filter(Boolean).join(":"),
         query: `{ ${terms.filter(Boolean).join(" && ")} }`,
         selected: Number(row.selected),
         others: Number(row.others),

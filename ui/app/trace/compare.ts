@@ -2,7 +2,6 @@
 
 import { type Row, sql } from "../ask/api.ts";
 import { text } from "../ask/sql.ts";
-import { TARGET, targetOf } from "../ask/targets.ts";
 import { VAGUE } from "../home/names.ts";
 import { count, duration } from "../time.ts";
 
@@ -45,7 +44,7 @@ function callTargets({ id, other }: Traces): string {
   const over = "OVER (PARTITION BY callee)";
   return `SELECT call_trace, call_span, callee, CASE WHEN first_trace <> last_trace THEN callee END AS shared_callee FROM (
     SELECT *, min(call_trace) ${over} AS first_trace, max(call_trace) ${over} AS last_trace FROM (
-      SELECT CAST(trace_id AS VARCHAR) AS call_trace, CAST(span_id AS VARCHAR) AS call_span, min(${TARGET}) AS callee
+      SELECT CAST(trace_id AS VARCHAR) AS call_trace, CAST(span_id AS VARCHAR) AS call_span, min(call_target('name')) AS callee
       FROM spans WHERE trace_id IN (${text(id)}, ${text(other)}) AND kind = 'client'
         AND regexp_like(CAST(name AS VARCHAR), ${text(`(?i)${VAGUE.source}`)}) GROUP BY 1, 2))`;
 }
@@ -76,10 +75,9 @@ export function pairOf(row: Row): Pair {
     critical: Number(row[`${side}_critical`]),
     longest: Number(row[`${side}_longest`]),
   });
-  const target = row.target ?? row.only_target;
   return {
     service: String(row.service ?? ""),
-    name: [row.name, target && targetOf(String(target)).name].filter(Boolean).join(" "),
+    name: [row.name, row.target ?? row.only_target].filter(Boolean).join(" "),
     depth: Number(row.depth ?? 0),
     own: workOf("own"),
     other: workOf("other"),
