@@ -86,14 +86,10 @@ export interface Failure {
 }
 
 function failureOf({ service, spans, masked, exact, masked_term, exact_term }: Row): Failure {
-  const byStatus: Term = ["statusMessage", exact ? "=" : "like", String(exact || masked)];
   return {
     service: String(service),
-    reason: String(exact || String(masked ?? "(no message)").replaceAll("{*}", "…")),
-    terms: [
-      ["resource.service.name", "=", String(service) || null],
-      masked_term ? String(exact_term ?? masked_term) : byStatus,
-    ],
+    reason: String(exact ?? String(masked ?? "(no message)").replaceAll("{*}", "…")),
+    terms: [["resource.service.name", "=", String(service) || null], String(exact_term ?? masked_term)],
     spans: Number(spans),
   };
 }
@@ -104,35 +100,23 @@ export interface Failures {
   others: number;
 }
 
-/** Whether the last list had errors without a message. The next one then probably needs their events too. */
-let hadSilentErrors = false;
-
-/** SQL for the value that all rows of a group have, or else null. */
-function common(value: string): string {
+/** SQL for the part of a failure that all spans of a group have, or else null. */
+function common(part: string): string {
+  const value = `failure('${part}')`;
   return `CASE WHEN min(${value}) = max(${value}) THEN min(${value}) END`;
 }
 
-const BY_STATUS = `without_ids(status_message) AS masked, ${common("status_message")} AS exact`;
-const BY_REASON = `failure('masked_reason') AS masked, failure('masked_condition') AS masked_term,
-  ${common("failure('reason')")} AS exact, ${common("failure('condition')")} AS exact_term`;
-
 /** Returns the errors by service and by their reason without its ids, the most frequent first. */
-export async function errors({ from, to }: Range, signal: AbortSignal): Promise<Failures> {
-  const grouped = (columns: string, keys: string) =>
-    sql(
-      `SELECT *, sum(spans) OVER () AS total FROM (
-         SELECT ${SERVICE}, ${columns}, ${weighted()} AS spans, bool_or(btrim(coalesce(status_message, '')) = '') AS is_silent
-         FROM traceql(${text(ORIGINS)}, ${within({ from, to })})
-         WHERE start_time >= ${time(from)} AND start_time < ${time(to)} GROUP BY ${keys})
-       ORDER BY spans DESC, ${keys} LIMIT ${LISTED}`,
-      signal,
-    );
-  const needsEvents = hadSilentErrors;
-  const hasSilent = (rows: Row[]) => rows.some((row) => row.is_silent);
-  let rows: Row[] = needsEvents ? [] : await grouped(BY_STATUS, "1, 2");
-  // Events and codes are read only if they can change the list: they only divide the rows without a message.
-  if (needsEvents || hasSilent(rows)) rows = await grouped(BY_REASON, "1, 2, 3");
-  hadSilentErrors = hasSilent(rows);
+export async function errors(range: Range, signal: AbortSignal): Promise<Failures> {
+  const rows = await sql(
+    `SELECT *, sum(spans) OVER () AS total FROM (
+       SELECT ${SERVICE}, failure('masked_reason') AS masked, failure('masked_condition') AS masked_term,
+         ${common("reason")} AS exact, ${common("condition")} AS exact_term, ${weighted()} AS spans
+       FROM traceql(${text(ORIGINS)}, ${within(range)})
+       WHERE start_time >= ${time(range.from)} AND start_time < ${time(range.to)} GROUP BY 1, 2, 3)
+     ORDER BY spans DESC, 1, 2, 3 LIMIT ${LISTED}`,
+    signal,
+  );
   return {
     rows: rows.map(failureOf),
     others: rows.reduce((rest, { spans }) => rest - Number(spans), Number(rows[0]?.total ?? 0)),
