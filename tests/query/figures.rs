@@ -322,7 +322,6 @@ fn derived_searches_find_the_spans_of_their_figure() {
         ("{ } | rate() by (span.code)", r#"[["span.code", "=", {"intValue": "200"}]]"#, 4),
         ("{ kind = server }", r#"[["span.code", "=", null], ["status", "=", "unset"]]"#, 3),
         (r#"{ name = "a" || name = "b" }"#, r#"["status = error || duration > 115ms"]"#, 6),
-        ("{ }", r#"[["statusMessage", "like", "GET /pay?order={*} failed"]]"#, 5),
     ] {
         let search = &rewrite(&[("q", query), ("where", terms)])["query"];
         assert_eq!(matches(&shop, search), expected, "{query} with {terms}: {search}");
@@ -333,6 +332,9 @@ fn derived_searches_find_the_spans_of_their_figure() {
     let statement = "SELECT without_ids(status_message) AS reason, count(*) AS n FROM spans \
                      WHERE status = 'error' GROUP BY 1";
     assert_eq!(rows(&shop, statement), [json!({ "reason": "GET /pay?order={*} failed", "n": 5 })]);
+    let masked = rows(&shop, "SELECT max(failure('masked_condition')) AS term FROM spans");
+    let terms = json!([masked[0]["term"]]).to_string();
+    assert_eq!(matches(&shop, &rewrite(&[("q", "{ }"), ("where", terms.as_str())])["query"]), 5);
 
     let chart = rewrite(&[("q", r#"{ name = "a" } // all"#), ("function", "rate() by (name)")]);
     assert_eq!(chart["query"], r#"{ name = "a" } | rate() by (name)"#);

@@ -5,15 +5,12 @@ use serde_json::Value;
 use skein_base::{
     clock::parse_duration,
     error::{Error, Result},
-    messages::pattern_of,
 };
 use skein_traceql::{
     CompareOp, FieldExpr, FieldRef, Intrinsic, Kind, QueryBody, SpansetExpr, Stage, Static, Status,
     parse, parse_identifier,
 };
 
-/// The operator that compares a message with a result of SQL's `without_ids()`.
-const LIKE: &str = "like";
 const TERMS_MAX: usize = 32;
 
 #[derive(Debug, Deserialize)]
@@ -70,9 +67,6 @@ fn comparison(field: &FieldRef, operator: &str, value: &Value) -> Result<FieldEx
         (Some(Ne), Some(Static::Nil)) => Ok(FieldExpr::Exists(lhs)),
         (Some(op), Some(literal)) if literal != Static::Nil => {
             Ok(FieldExpr::Compare { op, lhs, rhs: Box::new(FieldExpr::Literal(literal)) })
-        }
-        (None, Some(Static::String(masked))) if operator == LIKE => {
-            Ok(FieldExpr::Match { negated: false, lhs, pattern: pattern_of(&masked) })
         }
         _ => Err(Error::invalid(format!("cannot compare {field} {operator} {value}"))),
     }

@@ -4,8 +4,7 @@ import { go, type Place } from "../url.ts";
 import { json } from "./api.ts";
 import type { AnyValue } from "./otlp.ts";
 
-/** `like` compares a message with a result of SQL's `without_ids()`. */
-type Operator = "=" | "!=" | "<" | ">=" | "like";
+type Operator = "=" | "!=" | "<" | ">=";
 
 /** A field with a typed value, or a condition in TraceQL. Null is `nil`, and durations are nanoseconds. */
 export type Term = [field: string, operator: Operator, value: string | number | boolean | null | AnyValue] | string;
