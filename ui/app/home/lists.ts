@@ -37,15 +37,17 @@ export interface SlowTrace {
  * batch job cannot. Nor can traces of a single span, such as long polls.
  */
 export async function slowest(range: Range, signal: AbortSignal): Promise<SlowTrace[]> {
-  // With one window for both functions, the server divides the traces into operations only once.
-  const operation = `PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id
-       ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING`;
+  // Only the operations with the slowest traces can get a place, so only the first traces of these are sorted.
+  const operations = `SELECT * FROM (SELECT *, rank() OVER (ORDER BY longest DESC NULLS LAST) AS place FROM (
+      SELECT root_service_name AS own_service, root_name AS own_name, max(duration_nanos) AS longest,
+        count(CASE WHEN span_count > 1 THEN weight END) / 10.0 AS places
+      FROM ${tracesByRoot(range)} GROUP BY 1, 2)) WHERE place <= ${LISTED}`;
   const rows = await sql(
-    `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, duration_nanos AS nanos,
-       row_number() OVER (${operation}) AS nth,
-       count(CASE WHEN span_count > 1 THEN weight END) OVER (${operation}) / 10.0 AS places
-       FROM ${tracesByRoot(range)})
-     ORDER BY nth > 2 AND nth > places, nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
+    `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, duration_nanos AS nanos, places,
+         row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id) AS nth
+       FROM (${operations}) operations JOIN ${tracesByRoot(range)} candidates
+         ON (own_service IS NOT DISTINCT FROM root_service_name) AND (own_name IS NOT DISTINCT FROM root_name))
+     WHERE nth <= ${LISTED} ORDER BY nth > 2 AND nth > places, nanos DESC NULLS LAST, trace_id LIMIT ${LISTED}`,
     signal,
   );
   const traces = rows.map((row): SlowTrace => {
