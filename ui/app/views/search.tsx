@@ -67,6 +67,10 @@ function Resolved() {
   const [isBusy, setBusy] = useState(true);
   const input = useInput(typed);
   const { search, tryAsText } = useSearch(input, within);
+  // The old rows stay while the server reads the new input.
+  const last = useRef({ input, search, tryAsText });
+  if (input.query !== undefined || !input.load.isRunning) last.current = { input, search, tryAsText };
+  const shown = last.current;
   useLayoutEffect(() => {
     document.title = `${typed} · Skein`;
   }, [typed]);
@@ -86,10 +90,10 @@ function Resolved() {
       <Ask query={typed === ALL ? "" : typed} range={within} run={run} action="Search" takesText>
         <History run={run} />
       </Ask>
-      {search ? (
+      {shown.search ? (
         <>
-          <Ran input={input} search={search} />
-          <Results input={input} search={search} within={within} run={run} setBusy={setBusy} tryAsText={tryAsText} />
+          <Ran input={shown.input} search={shown.search} />
+          <Results {...shown} search={shown.search} within={within} run={run} setBusy={setBusy} />
         </>
       ) : input.load.problem ? (
         <LoadStatus load={input.load} />
