@@ -10,12 +10,16 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `cells` | the counts of one operation |
 //! | `table` | the counts, with a bounded number of operations |
 //! | `scanned` | counts rows: those of unindexed spans, and of a few indexed blocks |
 //! | `indexed` | counts many indexed blocks, with metrics queries that rollups answer |
+//! | `sort` | a counting sort |
 
+mod cells;
 mod indexed;
 mod scanned;
+mod sort;
 mod table;
 
 use std::{
@@ -125,8 +129,8 @@ impl Read<'_> {
                 break;
             }
             table.is_degraded |= counted.is_degraded;
-            for (at, step) in run.enumerate() {
-                table.add_encoded(step, &counted.encode(at))?;
+            for (step, counts) in run.zip(counted.encoded_steps()) {
+                table.add_encoded(step, &counts)?;
             }
         }
         table.limit_operations();
@@ -142,9 +146,9 @@ impl Read<'_> {
     fn keep(&self, run: Range<usize>, counted: &CountTable) {
         let Some(cache) = self.cache.as_ref().filter(|_| !counted.is_degraded) else { return };
         let has_all_names = counted.folded_services().is_empty();
-        for (at, step) in run.enumerate().filter(|&(_, step)| self.totals[step] > 0) {
+        for (step, counts) in run.zip(counted.encoded_steps()).filter(|it| self.totals[it.0] > 0) {
             let slot = cache.slot(self.steps, step, self.totals[step], !self.folded.is_empty());
-            cache.put_counts(&slot, &counted.encode(at), has_all_names);
+            cache.put_counts(&slot, &counts, has_all_names);
         }
     }
 
@@ -179,7 +183,7 @@ impl Read<'_> {
         scanned::count_unindexed(self.analysis, intervals, &mut table).await?;
         let is_counted =
             scanned::count_few_indexed(self.analysis, intervals, spans, &mut table).await?;
-        table.limit_operations();
+        table.finish_scan()?;
         if !is_counted {
             Box::pin(indexed::count(self.analysis, intervals, &mut table)).await?;
         }

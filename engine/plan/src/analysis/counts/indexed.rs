@@ -15,10 +15,7 @@ use skein_series::result::Series;
 use skein_source::{scan_plan::ScanPlan, set::SourceSet};
 use skein_traceql::Static;
 
-use super::{
-    NANOS_PER_SECOND,
-    table::{CountTable, cell_of},
-};
+use super::{NANOS_PER_SECOND, cells::cell_of, table::CountTable};
 use crate::{
     analysis::Analysis,
     run_metrics::{FoundSeries, metrics_over},
@@ -90,7 +87,7 @@ impl Queries<'_> {
             found => found?,
         };
         for series in &found.series {
-            table.service(text(series, SERVICE).into()).operation(text(series, "name").into());
+            table.service(text(series, SERVICE).into()).operation(text(series, "name"));
         }
         table.limit_operations();
         Ok(if found.series.is_empty() { Listing::Empty } else { Listing::Complete })
@@ -136,7 +133,7 @@ fn add_series(table: &mut CountTable, found: &FoundSeries, of_folded: bool) -> R
             && let Some(Value::DoubleValue(seconds)) = label(series, "__bucket")
         {
             let bucket = (seconds * NANOS_PER_SECOND as f64).log2().round() as usize;
-            let cells = table.service(service.into()).operation(text(series, "name").into());
+            let cells = table.service(service.into()).operation(text(series, "name"));
             for (step, &count) in series.values.iter().enumerate().filter(|it| *it.1 >= 1.0) {
                 cells.add(cell_of(step, failed, bucket), count as u64);
             }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use arrow::array::{Array, StringArray};
 use futures::{StreamExt, TryStreamExt, stream};
 use skein_base::{
     error::{Error, Result},
@@ -11,7 +12,7 @@ use skein_base::{
     time::intervals::Intervals,
 };
 use skein_catalog::ranges::Ranges;
-use skein_eval::{ColumnNeeds, Frame, active_rows};
+use skein_eval::{ColumnNeeds, Frame, active_rows, vector::Vector};
 use skein_series::{
     codes::Codes,
     numbers::{Bucketing, Numbers},
@@ -23,16 +24,21 @@ use skein_source::{
     set::{ScanUnit, SourceSet, scan_units},
     stats::ScanMetrics,
 };
-use skein_spans::{schema::Column, value::Value};
+use skein_spans::{read::Texts, schema::Column, value::Value};
 use skein_traceql::{AttributeScope, FieldRef, Intrinsic, Status};
 
-use super::table::{Cell, CountTable, cell_of};
+use super::{
+    cells::{Cell, cell_of},
+    sort::sorted_by_code,
+    table::CountTable,
+};
 use crate::{analysis::Analysis, memory::pool_of};
 
 /// The bits for the number of a service or name within a row group.
 const CODE_BITS: u32 = 24;
-/// The memory of a span while it is counted: its key, three codes and its bucket.
-const SPAN_BYTES: usize = 28;
+/// The memory of a span while it is counted: its key twice, three codes, its bucket and a counter of
+/// the sort.
+const SPAN_BYTES: usize = 34;
 
 /// Up to these limits, scanning indexed blocks costs about as much as the metrics queries do with
 /// rollups, and far less than they do for a tenant that has too many operations for rollups.
@@ -124,8 +130,10 @@ fn needs(source: &SourceRef) -> ColumnNeeds {
 #[derive(Default)]
 struct SortedSpans {
     services: Vec<Value>,
-    names: Vec<Value>,
-    /// For each span, the bits of its service, its name and its cell. They ascend.
+    /// None if no span counts.
+    names: Option<Arc<StringArray>>,
+    /// For each span, the bits of its service, its name and its cell. They are in the order of services
+    /// and names.
     keys: Vec<u64>,
     _memory: Reservation,
 }
@@ -152,12 +160,14 @@ impl SortedSpans {
         memory.grow(frame.len() * SPAN_BYTES)?;
 
         let [services, names, statuses, durations] = fields().map(|field| frame.vector(&field));
-        let [services, names, statuses] = [services?, names?, statuses?].map(|it| Codes::of(&it));
-        if services.values.len().max(names.values.len()) > 1 << CODE_BITS {
+        let [services, statuses] = [services?, statuses?].map(|it| Codes::of(&it));
+        let (name_codes, names) = name_codes(&names?);
+        if services.values.len().max(names.len()) > 1 << CODE_BITS {
             return Err(Error::exhausted("a row group has too many span names to analyse"));
         }
         let error = statuses.values.iter().position(|it| *it == Value::Status(Status::Error));
-        let buckets = Numbers::of(durations?).map(|it| Bucketing::Powers.bucket(it?));
+        let buckets: Vec<Option<u8>> =
+            Numbers::of(durations?).map(|it| Bucketing::Powers.bucket(it?).map(|it| it as u8));
         let (traces, offsets) =
             (FrameTraces::of(&frame)?, frame.ints(Column::StartOffset)?.values());
         let (mut finder, mut keys) = (intervals.finder(), Vec::with_capacity(frame.len()));
@@ -167,33 +177,53 @@ impl SortedSpans {
                 let Some((step, bucket)) = step.zip(buckets[row]) else { continue };
                 let failed = Some(statuses.rows[row] as usize) == error;
                 let operation =
-                    u64::from(services.rows[row]) << CODE_BITS | u64::from(names.rows[row]);
-                let cell = cell_of(step as usize, failed, bucket as usize);
+                    u64::from(services.rows[row]) << CODE_BITS | u64::from(name_codes[row]);
+                let cell = cell_of(step as usize, failed, usize::from(bucket));
                 keys.push(operation << Cell::BITS | u64::from(cell));
             }
         }
-        keys.sort_unstable();
-        Ok(Self { services: services.values, names: names.values, keys, _memory: memory })
+        keys = sorted_by_code(&keys, names.len(), name_of);
+        keys = sorted_by_code(&keys, services.values.len(), service_of);
+        Ok(Self { services: services.values, names: Some(names), keys, _memory: memory })
     }
 
     fn add_to(&self, table: &mut CountTable) {
-        let service_of = |key: u64| (key >> (CODE_BITS + Cell::BITS)) as usize;
-        let name_of = |key: u64| (key >> Cell::BITS) as usize % (1 << CODE_BITS);
+        let Some(names) = &self.names else { return };
         for keys in self.keys.chunk_by(|&a, &b| service_of(a) == service_of(b)) {
-            let service = table.service(text(&self.services[service_of(keys[0])]));
+            let service = table.service(text(&self.services[service_of(keys[0])]).into());
             for keys in keys.chunk_by(|&a, &b| name_of(a) == name_of(b)) {
-                let cells = service.operation(text(&self.names[name_of(keys[0])]));
-                for same in keys.chunk_by(|a, b| a == b) {
-                    cells.add(same[0] as Cell, same.len() as u64);
-                }
+                let cells = service.operation(names.value(name_of(keys[0])));
+                cells.add_spans(keys.iter().map(|&key| key as Cell));
             }
         }
     }
 }
 
-fn text(value: &Value) -> Arc<str> {
+fn service_of(key: u64) -> usize {
+    (key >> (CODE_BITS + Cell::BITS)) as usize
+}
+
+fn name_of(key: u64) -> usize {
+    (key >> Cell::BITS) as usize % (1 << CODE_BITS)
+}
+
+/// Returns for each row the position of its name, and the names. They need not be distinct, so the
+/// dictionary of a row group serves as it is.
+fn name_codes(vector: &Vector) -> (Vec<u32>, Arc<StringArray>) {
+    if let Vector::Text(Texts::Dictionary(dictionary, names), _) = vector
+        && dictionary.keys().null_count() == 0
+        && names.len() <= dictionary.len()
+    {
+        let codes = dictionary.keys().values().iter().map(|&key| key as u32);
+        return (codes.collect(), names.clone());
+    }
+    let Codes { rows, values } = Codes::of(vector);
+    (rows, Arc::new(StringArray::from_iter_values(values.iter().map(text))))
+}
+
+fn text(value: &Value) -> &str {
     match value {
-        Value::String(text) => text.clone(),
-        _ => Arc::default(),
+        Value::String(text) => text,
+        _ => "",
     }
 }

@@ -10,6 +10,8 @@ use skein_base::{
 };
 use skein_changes::CountSeries;
 
+use super::cells::{BUCKET_BITS, Cell, Cells, OUTCOMES, cell_of, outcome_of, step_of};
+
 /// The most operations that are counted apart. Services with ids in their span names would have millions.
 const OPERATIONS_MAX: usize = 2000;
 /// The limit during the scan. It is higher, since the first spans may not show which service has most names.
@@ -17,88 +19,30 @@ const INTERIM_OPERATIONS_MAX: usize = 4 * OPERATIONS_MAX;
 /// The memory of an operation besides its name and cells.
 const OPERATION_BYTES: usize = 128;
 
-/// A step and, in the low bits, an *outcome*: the error flag and the duration bucket.
-pub(super) type Cell = u16;
-const BUCKET_BITS: u32 = 6;
-const OUTCOME_BITS: u32 = BUCKET_BITS + 1;
-
-/// `bucket` is the exponent of the duration's upper bound.
-pub(super) fn cell_of(step: usize, failed: bool, bucket: usize) -> Cell {
-    (step << OUTCOME_BITS | usize::from(failed) << BUCKET_BITS | bucket) as Cell
-}
-
-fn step_of(cell: Cell) -> usize {
-    usize::from(cell >> OUTCOME_BITS)
-}
-
-fn outcome_of(cell: Cell) -> u8 {
-    (cell % (1 << OUTCOME_BITS)) as u8
-}
-
-/// The cells of an operation that have spans, ascending.
-#[derive(Default)]
-pub(super) struct Cells(Vec<(Cell, u64)>);
-
-impl Cells {
-    pub(super) fn add(&mut self, cell: Cell, count: u64) {
-        match self.0.binary_search_by_key(&cell, |it| it.0) {
-            Ok(at) => self.0[at].1 += count,
-            Err(at) => self.0.insert(at, (cell, count)),
-        }
-    }
-
-    fn of_step(&self, step: usize) -> &[(Cell, u64)] {
-        let [from, to] =
-            [step, step + 1].map(|step| self.0.partition_point(|it| step_of(it.0) < step));
-        &self.0[from..to]
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Service {
     /// If it is there, `named` is empty.
     folded: Option<Cells>,
-    named: HashMap<Arc<str>, Cells>,
+    named: HashMap<String, Cells>,
 }
 
 impl Service {
     /// Returns the cells that count the spans with this name.
-    pub(super) fn operation(&mut self, name: Arc<str>) -> &mut Cells {
+    pub(super) fn operation(&mut self, name: &str) -> &mut Cells {
         match &mut self.folded {
             Some(cells) => cells,
-            None => self.named.entry(name).or_default(),
+            None => self.named.entry_ref(name).or_default(),
         }
     }
 
     pub(super) fn fold(&mut self) {
         let whole = self.folded.get_or_insert_default();
-        for (cell, count) in std::mem::take(&mut self.named).into_values().flat_map(|it| it.0) {
-            whole.add(cell, count);
-        }
+        whole.add_all(std::mem::take(&mut self.named).into_values());
     }
 
     fn operations(&self) -> impl Iterator<Item = (&str, &Cells)> {
-        let named = self.named.iter().map(|(name, cells)| (&**name, cells));
+        let named = self.named.iter().map(|(name, cells)| (name.as_str(), cells));
         named.chain(self.folded.iter().map(|cells| ("", cells)))
-    }
-
-    fn encode(&self, name: &str, step: usize) -> EncodedService {
-        let mut encoded = EncodedService {
-            name: name.to_owned(),
-            is_folded: self.folded.is_some(),
-            ..EncodedService::default()
-        };
-        for (operation, cells) in self.operations() {
-            let cells = cells.of_step(step);
-            if !cells.is_empty() {
-                encoded.names.push_str(operation);
-                encoded.name_ends.push(encoded.names.len() as u32);
-                encoded.outcomes.extend(cells.iter().map(|it| outcome_of(it.0)));
-                encoded.counts.extend(cells.iter().map(|it| it.1));
-                encoded.cell_ends.push(encoded.counts.len() as u32);
-            }
-        }
-        encoded
     }
 
     fn add_encoded(&mut self, step: usize, encoded: &EncodedService) {
@@ -108,7 +52,7 @@ impl Service {
         let mut name_start = 0;
         let mut cell_start = 0;
         for (&name_end, &cell_end) in encoded.name_ends.iter().zip(&encoded.cell_ends) {
-            let cells = self.operation(encoded.names[name_start..name_end as usize].into());
+            let cells = self.operation(&encoded.names[name_start..name_end as usize]);
             let own = cell_start..cell_end as usize;
             for (&outcome, &count) in encoded.outcomes[own.clone()].iter().zip(&encoded.counts[own])
             {
@@ -120,14 +64,42 @@ impl Service {
     }
 }
 
-/// One step in the cache.
-#[derive(Message)]
-struct EncodedStep {
-    #[prost(message, repeated, tag = "1")]
-    services: Vec<EncodedService>,
+/// The operations of a service, with their cells of the steps that are not encoded yet.
+struct ServiceEncoder<'a> {
+    name: &'a str,
+    is_folded: bool,
+    operations: Vec<(&'a str, &'a [(Cell, u64)])>,
 }
 
-/// The operations of a service as columns, so that no operation needs an allocation of its own.
+impl<'a> ServiceEncoder<'a> {
+    fn new(name: &'a str, service: &'a Service) -> Self {
+        let operations = service.operations().map(|(name, cells)| (name, cells.counted()));
+        Self { name, is_folded: service.folded.is_some(), operations: operations.collect() }
+    }
+
+    /// Overwrites `encoded` with `step`. All earlier steps must have been encoded.
+    fn encode(&mut self, step: usize, encoded: &mut EncodedService) {
+        encoded.clear();
+        encoded.name.push_str(self.name);
+        encoded.is_folded = self.is_folded;
+        for operation in &mut self.operations {
+            let (name, left) = *operation;
+            let len = left.iter().take_while(|it| step_of(it.0) == step).count();
+            if len > 0 {
+                let (cells, later) = left.split_at(len);
+                operation.1 = later;
+                encoded.names.push_str(name);
+                encoded.name_ends.push(encoded.names.len() as u32);
+                encoded.outcomes.extend(cells.iter().map(|it| outcome_of(it.0)));
+                encoded.counts.extend(cells.iter().map(|it| it.1));
+                encoded.cell_ends.push(encoded.counts.len() as u32);
+            }
+        }
+    }
+}
+
+/// The operations of a service as columns, so that no operation needs an allocation of its own. A step
+/// in the cache is a sequence of these messages, each with its length in front.
 #[derive(Message)]
 struct EncodedService {
     #[prost(string, tag = "1")]
@@ -193,6 +165,16 @@ impl CountTable {
         self.fold_to(self.operations_max);
     }
 
+    /// Limits the operations, and counts their pending spans. After a scan, this must precede any use of
+    /// the counts. Errors: `Exhausted`.
+    pub(super) fn finish_scan(&mut self) -> Result<()> {
+        self.limit_operations();
+        for service in self.services.values_mut() {
+            service.named.values_mut().chain(&mut service.folded).for_each(Cells::count_pending);
+        }
+        self.settle()
+    }
+
     fn fold_to(&mut self, operations_max: usize) {
         let mut left: usize = self.services.values().map(|it| it.named.len().max(1)).sum();
         let mut services: Vec<&mut Service> = self.services.values_mut().collect();
@@ -210,52 +192,68 @@ impl CountTable {
     pub(super) fn settle(&mut self) -> Result<()> {
         self.fold_to(INTERIM_OPERATIONS_MAX);
         let operations = self.services.values().flat_map(Service::operations);
-        let bytes = operations.map(|(name, cells)| {
-            OPERATION_BYTES + name.len() + cells.0.capacity() * size_of::<(Cell, u64)>()
-        });
+        let bytes = operations.map(|(name, cells)| OPERATION_BYTES + name.len() + cells.bytes());
         self.memory.settle(bytes.sum())
     }
 
-    /// Returns the counts of one step. They are empty if it has no spans.
-    pub(super) fn encode(&self, step: usize) -> Vec<u8> {
-        let services = self.services.iter().map(|(name, own)| own.encode(name, step));
-        EncodedStep { services: services.filter(|it| !it.counts.is_empty()).collect() }
-            .encode_to_vec()
+    /// Returns the counts of each step from the first on, without end. Those of a step without spans are
+    /// empty.
+    pub(super) fn encoded_steps(&self) -> impl Iterator<Item = Vec<u8>> {
+        let mut services: Vec<ServiceEncoder<'_>> =
+            self.services.iter().map(|(name, own)| ServiceEncoder::new(name, own)).collect();
+        let mut encoded = EncodedService::default();
+        (0_usize..).map(move |step| {
+            let mut bytes: Vec<u8> = Vec::new();
+            for service in &mut services {
+                service.encode(step, &mut encoded);
+                if !encoded.counts.is_empty() {
+                    bytes.extend(encoded.encode_length_delimited_to_vec());
+                }
+            }
+            bytes
+        })
     }
 
-    /// Adds a result of [`encode`](Self::encode) to `step`. Errors: `Internal`, `Exhausted`.
-    pub(super) fn add_encoded(&mut self, step: usize, bytes: &[u8]) -> Result<()> {
-        let decoded = EncodedStep::decode(bytes)
-            .map_err(|error| Error::internal("reading cached counts").with_source(error))?;
-        for encoded in &decoded.services {
-            self.service(encoded.name.as_str().into()).add_encoded(step, encoded);
+    /// Adds one of the [`encoded_steps`](Self::encoded_steps) to `step`. Errors: `Internal`, `Exhausted`.
+    pub(super) fn add_encoded(&mut self, step: usize, mut bytes: &[u8]) -> Result<()> {
+        let mut encoded = EncodedService::default();
+        while !bytes.is_empty() {
+            encoded.clear();
+            encoded
+                .merge_length_delimited(&mut bytes)
+                .map_err(|error| Error::internal("reading cached counts").with_source(error))?;
+            self.service(encoded.name.as_str().into()).add_encoded(step, &encoded);
         }
         self.settle()
     }
 
     /// Returns series of `len` steps, and adds their size to `memory`. Errors: `Exhausted`.
     pub(super) fn into_series(self, len: usize, memory: &Reservation) -> Result<Vec<CountSeries>> {
-        let mut series = Vec::new();
+        let mut series: Vec<CountSeries> = Vec::new();
         for (service, own) in self.services {
             for (name, cells) in own.operations() {
-                let mut by_outcome: BTreeMap<u8, Vec<u64>> = BTreeMap::new();
-                for &(cell, count) in &cells.0 {
-                    by_outcome.entry(outcome_of(cell)).or_insert_with(|| vec![0; len])
-                        [step_of(cell)] = count;
+                let first = series.len();
+                let mut places: [Option<usize>; OUTCOMES] = [None; OUTCOMES];
+                for &(cell, count) in cells.counted() {
+                    let outcome = outcome_of(cell);
+                    let place = *places[usize::from(outcome)].get_or_insert_with(|| {
+                        series.push(CountSeries {
+                            service: service.to_string(),
+                            name: name.to_owned(),
+                            failed: outcome >> BUCKET_BITS == 1,
+                            duration_nanos_max: 1 << (outcome % (1 << BUCKET_BITS)),
+                            counts: vec![0; len],
+                        });
+                        series.len() - 1
+                    });
+                    series[place].counts[step_of(cell)] = count;
                 }
                 // The analysis makes a copy of the counts.
                 let bytes = size_of::<CountSeries>()
                     + service.len()
                     + name.len()
                     + 2 * len * size_of::<u64>();
-                memory.grow(by_outcome.len() * bytes)?;
-                series.extend(by_outcome.into_iter().map(|(outcome, counts)| CountSeries {
-                    service: service.to_string(),
-                    name: name.to_owned(),
-                    failed: outcome >> BUCKET_BITS == 1,
-                    duration_nanos_max: 1 << (outcome % (1 << BUCKET_BITS)),
-                    counts,
-                }));
+                memory.grow((series.len() - first) * bytes)?;
             }
         }
         Ok(series)
@@ -271,20 +269,21 @@ mod tests {
     fn only_the_service_with_most_names_is_folded_and_a_cached_step_keeps_its_counts() {
         let memory = Reservation::default();
         let [mut table, mut later] = [(); 2].map(|()| CountTable::new(&[], &memory));
-        table.service("pay".into()).operation("charge".into()).add(cell_of(120, true, 63), 7);
-        table.service("pay".into()).operation("prüfen".into()).add(cell_of(120, false, 2), 3);
-        table.service("pay".into()).operation("refund".into()).add(cell_of(3, false, 1), 1);
+        table.service("pay".into()).operation("charge").add(cell_of(120, true, 63), 7);
+        table.service("pay".into()).operation("prüfen").add(cell_of(120, false, 2), 3);
+        table.service("pay".into()).operation("refund").add(cell_of(3, false, 1), 1);
         for id in 0..OPERATIONS_MAX {
             table
                 .service("users".into())
-                .operation(id.to_string().into())
+                .operation(&id.to_string())
                 .add(cell_of(120, false, 10), 2);
         }
         table.limit_operations();
-        assert!(table.encode(4).is_empty());
+        let encoded: Vec<Vec<u8>> = table.encoded_steps().take(121).collect();
+        assert!(!encoded[3].is_empty() && encoded[4].is_empty());
 
-        later.service("users".into()).operation("login".into()).add(cell_of(1, false, 10), 5);
-        later.add_encoded(0, &table.encode(120)).unwrap();
+        later.service("users".into()).operation("login").add(cell_of(1, false, 10), 5);
+        later.add_encoded(0, &encoded[120]).unwrap();
         let series = later.into_series(2, &memory).unwrap();
         let found = series
             .iter()
