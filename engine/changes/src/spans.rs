@@ -1,9 +1,13 @@
 //! The table of spans that a [`Source`](crate::Source) fills. Each text is stored once.
 
-use std::{ops::Range, sync::Arc};
+mod texts;
+
+use std::ops::Range;
 
 use hashbrown::{HashMap, HashSet};
 use skein_traceql::Kind;
+
+use self::texts::Texts;
 
 /// The id of a trace.
 pub type TraceId = [u8; 16];
@@ -81,11 +85,10 @@ pub struct AttributeId(pub(crate) u32);
 #[derive(Debug, Default)]
 pub struct Spans {
     pub(crate) rows: Vec<Row>,
-    texts: Numbered<Arc<str>>,
+    texts: Texts,
     attributes: Numbered<(StoredKey, StoredValue)>,
     attribute_lists: Vec<AttributeId>,
     link_lists: Vec<(TraceId, SpanId)>,
-    text_bytes: usize,
     downsampled: bool,
     pub(crate) lacks_attributes: bool,
     /// See [`Spans::set_incomplete`].
@@ -230,11 +233,11 @@ impl Spans {
     /// Returns about how many bytes of memory the table holds.
     pub fn bytes(&self) -> usize {
         // A numbered item is in a list and in a hash table, and both have spare room.
-        let numbered = 128 * (self.texts.items.len() + self.attributes.items.len());
+        let numbered = 128 * (self.texts.count() + self.attributes.items.len());
         self.rows.capacity() * size_of::<Row>()
             + self.attribute_lists.capacity() * size_of::<AttributeId>()
             + self.link_lists.capacity() * size_of::<(TraceId, SpanId)>()
-            + self.text_bytes
+            + self.texts.bytes()
             + numbered
     }
 
@@ -274,7 +277,7 @@ impl Spans {
 
     /// Replaces the ids in all span names with a placeholder.
     pub(crate) fn with_folded_names(mut self) -> Self {
-        let mut known: Vec<Option<u32>> = vec![None; self.texts.items.len()];
+        let mut known: Vec<Option<u32>> = vec![None; self.texts.count()];
         for at in 0..self.rows.len() {
             let name = self.rows[at].name;
             let folded = *known[name as usize].get_or_insert_with(|| {
@@ -291,11 +294,11 @@ impl Spans {
     }
 
     pub(crate) fn text(&self, number: u32) -> &str {
-        &self.texts.items[number as usize]
+        self.texts.get(number)
     }
 
     pub(crate) fn find_text(&self, text: &str) -> Option<u32> {
-        self.texts.numbers.get(text).copied()
+        self.texts.find(text)
     }
 
     pub(crate) fn attributes_of(&self, row: &Row) -> &[AttributeId] {
@@ -334,9 +337,6 @@ impl Spans {
     }
 
     pub(crate) fn number(&mut self, text: &str) -> u32 {
-        self.find_text(text).unwrap_or_else(|| {
-            self.text_bytes += text.len();
-            self.texts.number(text.into())
-        })
+        self.texts.number(text)
     }
 }
