@@ -100,7 +100,9 @@ pub use selection::{comparable, differences};
 pub use skein_traceql::Kind;
 pub use skew::clock_skew;
 pub use source::{CountSeries, Selection, SelectionSize, Source, Steps, trace_rank};
-pub use spans::{AttributeId, Key, Span, SpanId, Spans, TEXT_BYTES_MAX, TraceId, Value};
+pub use spans::{
+    AttributeId, Key, KeyId, Span, SpanId, Spans, TEXT_BYTES_MAX, TextId, ToTextId, TraceId, Value,
+};
 pub use text::operation_condition;
 
 /// The usual value of `spans_max` for [`changes`].

@@ -18,9 +18,9 @@ pub type SpanId = [u8; 8];
 /// Longer texts, such as stack traces and prompts, are compared by their beginning.
 pub const TEXT_BYTES_MAX: usize = 256;
 
-/// A span, as it is given to [`Spans::push`].
+/// A span, as it is given to [`Spans::push`]. `T` is the [form](ToTextId) of its texts.
 #[derive(Debug, Clone, Copy)]
-pub struct Span<'a> {
+pub struct Span<'a, T = &'a str> {
     /// The id of its trace.
     pub trace_id: TraceId,
     /// Its own id.
@@ -28,9 +28,9 @@ pub struct Span<'a> {
     /// The id of its parent; all zeros for a root.
     pub parent_id: SpanId,
     /// `resource.service.name`.
-    pub service: &'a str,
+    pub service: T,
     /// Its name.
-    pub name: &'a str,
+    pub name: T,
     /// Its kind.
     pub kind: Kind,
     /// Whether its status is `error`.
@@ -80,6 +80,33 @@ pub enum Value<'a> {
 /// A key with a value. It is valid only for the [`Spans`] that made it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttributeId(pub(crate) u32);
+
+/// A key that has been looked up. It is valid only for the [`Spans`] that made it.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyId(StoredKey);
+
+/// A text that has been looked up. It is valid only for the [`Spans`] that made it.
+#[derive(Debug, Clone, Copy)]
+pub struct TextId(u32);
+
+/// A text, or its [`TextId`]. A source that knows which spans share a text looks it up only once.
+pub trait ToTextId {
+    /// Returns the id of the text in `spans`, and adds the text if it is new.
+    fn id_in(self, spans: &mut Spans) -> TextId;
+}
+
+impl ToTextId for &str {
+    fn id_in(self, spans: &mut Spans) -> TextId {
+        TextId(spans.number(self))
+    }
+}
+
+impl ToTextId for TextId {
+    #[inline]
+    fn id_in(self, _: &mut Spans) -> TextId {
+        self
+    }
+}
 
 /// Spans of whole traces, in any order. A span that is pushed twice counts once.
 #[derive(Debug, Default)]
@@ -165,9 +192,19 @@ impl Spans {
         }
     }
 
+    /// Returns the id of a key, which can be kept for all values of a column.
+    pub fn key_id(&mut self, key: Key<'_>) -> KeyId {
+        KeyId(self.store_key(key))
+    }
+
     /// Returns the id of an attribute. Ids of a resource can be kept for all of its spans.
     pub fn attribute(&mut self, key: Key<'_>, value: Value<'_>) -> AttributeId {
-        let key = self.store_key(key);
+        let key = self.key_id(key);
+        self.attribute_with(key, value)
+    }
+
+    /// Works like [`attribute`](Self::attribute), for a key that has been looked up.
+    pub fn attribute_with(&mut self, key: KeyId, value: Value<'_>) -> AttributeId {
         let value = match value {
             Value::Text(text) => {
                 StoredValue::Text(self.number(&text[..text.ceil_char_boundary(TEXT_BYTES_MAX)]))
@@ -176,15 +213,16 @@ impl Spans {
             Value::Float(number) => StoredValue::FloatBits(number.to_bits()),
             Value::Bool(truth) => StoredValue::Bool(truth),
         };
-        AttributeId(self.attributes.number((key, value)))
+        AttributeId(self.attributes.number((key.0, value)))
     }
 
     /// Adds a span.
-    pub fn push(&mut self, span: Span<'_>) {
+    pub fn push(&mut self, span: Span<'_, impl ToTextId>) {
         let (attributes, links) = (self.attribute_lists.len(), self.link_lists.len());
         self.attribute_lists.extend_from_slice(span.attributes);
         self.link_lists.extend_from_slice(span.links);
-        let (service, name) = (self.number(span.service), self.number(span.name));
+        let service = span.service.id_in(self).0;
+        let name = span.name.id_in(self).0;
         self.rows.push(Row {
             trace_id: span.trace_id,
             span_id: span.span_id,

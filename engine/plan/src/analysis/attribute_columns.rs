@@ -6,7 +6,7 @@ use arrow::{
     record_batch::RecordBatch,
 };
 use skein_base::{error::Result, stop};
-use skein_changes::{AttributeId, Key, Spans, Value};
+use skein_changes::{AttributeId, Key, KeyId, Spans, Value};
 use skein_spans::{
     otlp::{
         assemble::entries,
@@ -41,9 +41,10 @@ impl RowAttributes {
             }
         }
         let messages = texts(batch, "status_message")?;
+        let message_key = reader.spans.key_id(Key::StatusMessage);
         for row in 0..batch.num_rows() {
             if let Some(message) = messages.get(row).filter(|message| !message.is_empty()) {
-                reader.add(row, Key::StatusMessage, Value::Text(message));
+                reader.add(row, message_key, Value::Text(message));
             }
         }
         let mut found = std::mem::take(&mut reader.found);
@@ -101,8 +102,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn add(&mut self, at: usize, key: Key<'_>, value: Value<'_>) {
-        self.found.push((at as u32, self.spans.attribute(key, value)));
+    fn add(&mut self, at: usize, key: KeyId, value: Value<'_>) {
+        self.found.push((at as u32, self.spans.attribute_with(key, value)));
     }
 
     /// Adds those of `fields` that `batch` has.
@@ -123,15 +124,16 @@ impl Reader<'_> {
     }
 
     fn add_column(&mut self, key: Key<'_>, values: &Typed, length: usize) {
+        let key = self.spans.key_id(key);
         // The attribute of each dictionary entry that has occurred.
         let mut known: Vec<Option<AttributeId>> = Vec::new();
         let add = |at: usize| match values {
             Typed::Text(Texts::Dictionary(dictionary, texts)) => {
-                let entry = dictionary.keys().value(at) as usize;
+                let entry = dictionary.keys().values()[at] as usize;
                 if known.len() <= entry {
                     known.resize(entry + 1, None);
                 }
-                let look_up = || self.spans.attribute(key, Value::Text(texts.value(entry)));
+                let look_up = || self.spans.attribute_with(key, Value::Text(texts.value(entry)));
                 let id = *known[entry].get_or_insert_with(look_up);
                 self.found.push((at as u32, id));
             }

@@ -13,7 +13,7 @@ use skein_base::{
     memory::{Pool, Reservation},
     stop,
 };
-use skein_changes::{AttributeId, Key, Span, SpanId, Spans, TraceId};
+use skein_changes::{AttributeId, Key, Span, SpanId, Spans, TextId, ToTextId, TraceId};
 use skein_eval::vector::{kind_of, status_of};
 use skein_series::weights::of_tracestate;
 use skein_source::{SourceRef, read::read_reserved, stats::ScanMetrics};
@@ -42,7 +42,7 @@ const LARGE_VALUE_COPIES: u64 = 2;
 
 /// A resource in the form of the table.
 struct Resource {
-    service: String,
+    service: TextId,
     attributes: Vec<AttributeId>,
 }
 
@@ -57,8 +57,12 @@ struct RowFacts {
 #[derive(Default)]
 struct Table {
     spans: Spans,
-    /// By their stored form, which all sources share.
-    resources: HashMap<Arc<[u8]>, Arc<Resource>>,
+    resources: Vec<Resource>,
+    /// The positions in `resources` by the stored form, which is the same in all sources.
+    by_content: HashMap<Arc<[u8]>, usize>,
+    /// The same by the addresses of these keys. Open blocks share equal resources, and hashing hundreds
+    /// of bytes for each row group is costly.
+    by_address: HashMap<usize, usize>,
     resource_bytes: usize,
 }
 
@@ -154,52 +158,52 @@ impl Table {
         let own_attributes = RowAttributes::of(batch, source.schema(), keys, &mut self.spans)?;
         let links = links_of(batch)?;
         let link_lists = list_opt(batch, "links")?;
-        let span_ids = ints(batch, "span_id")?;
+        let span_ids = ints(batch, "span_id")?.values();
         let absent_parents = ints(batch, "parent_span_id")?;
-        let parent_distances = small_ints(batch, "parent_distance")?;
-        let trace_starts = ints(batch, "trace_start_unix_nano")?;
-        let start_offsets = ints(batch, "start_offset_nanos")?;
-        let durations = ints(batch, "duration_nanos")?;
-        let names = texts(batch, "name")?;
-        let kinds = small_ints(batch, "kind")?;
-        let statuses = small_ints(batch, "status_code")?;
-        let resource_ids = small_ints(batch, "resource_id")?;
+        let parent_distances = small_ints(batch, "parent_distance")?.values();
+        let trace_starts = ints(batch, "trace_start_unix_nano")?.values();
+        let start_offsets = ints(batch, "start_offset_nanos")?.values();
+        let durations = ints(batch, "duration_nanos")?.values();
+        let names = text_ids(&texts(batch, "name")?, facts.len(), &mut self.spans);
+        let kinds = small_ints(batch, "kind")?.values();
+        let statuses = small_ints(batch, "status_code")?.values();
+        let resource_ids = small_ints(batch, "resource_id")?.values();
         let trace_states = batch.column_by_name("trace_state").map(Texts::of).transpose()?;
 
-        let mut resources: Vec<Option<Arc<Resource>>> = vec![None; source.resources().len()];
+        let mut resources: Vec<Option<usize>> = vec![None; source.resources().len()];
         let mut attributes = Vec::new();
         for (row, &RowFacts { trace_id, matched }) in facts.iter().enumerate() {
             if row % stop::ROWS_BETWEEN_CHECKS == 0 {
                 stop::check()?;
             }
-            let id = resource_ids.value(row) as usize;
+            let id = resource_ids[row] as usize;
             let missing = || Error::data(format!("resource {id} is missing"));
-            let resource = resources.get_mut(id).ok_or_else(missing)?;
-            let resource =
-                resource.get_or_insert_with(|| self.resource(source.resources(), id, keys));
+            let known = resources.get_mut(id).ok_or_else(missing)?;
+            let place = *known.get_or_insert_with(|| self.resource(source.resources(), id, keys));
+            let resource = &self.resources[place];
             attributes.clear();
             attributes.extend_from_slice(&resource.attributes);
             attributes.extend_from_slice(own_attributes.of_row(row));
 
-            let parent_id = match parent_distances.value(row) {
+            let parent_id = match parent_distances[row] {
                 distance @ 1.. => {
                     let outside = || Error::data("a parent reference points outside its trace");
-                    span_ids.value(row.checked_sub(distance as usize).ok_or_else(outside)?)
+                    span_ids[row.checked_sub(distance as usize).ok_or_else(outside)?]
                 }
                 _ if absent_parents.is_valid(row) => absent_parents.value(row),
                 _ => 0,
             };
-            let start = trace_starts.value(row).wrapping_add(start_offsets.value(row)) as u64;
-            let end = start.wrapping_add(durations.value(row) as u64);
+            let start = trace_starts[row].wrapping_add(start_offsets[row]) as u64;
+            let end = start.wrapping_add(durations[row] as u64);
             let trace_state = trace_states.as_ref().and_then(|states| states.get(row));
             self.spans.push(Span {
                 trace_id,
-                span_id: span_ids.value(row).to_be_bytes(),
+                span_id: span_ids[row].to_be_bytes(),
                 parent_id: parent_id.to_be_bytes(),
-                service: &resource.service,
-                name: names.get(row).unwrap_or_default(),
-                kind: kind_of(kinds.value(row)),
-                failed: status_of(statuses.value(row)) == Status::Error,
+                service: resource.service,
+                name: names[row],
+                kind: kind_of(kinds[row]),
+                failed: status_of(statuses[row]) == Status::Error,
                 start_unix_nano: start,
                 duration_nanos: if start == 0 { 0 } else { end.saturating_sub(start) },
                 attributes: &attributes,
@@ -211,22 +215,25 @@ impl Table {
         Ok(())
     }
 
-    /// Returns entry `id` of `table`, and parses it if it is new.
+    /// Returns the position in `resources` of entry `id` of `table`, and parses the entry if it is new.
     fn resource(
         &mut self,
         table: &SharedSnapshot,
         id: usize,
         keys: Option<&[Key<'static>]>,
-    ) -> Arc<Resource> {
+    ) -> usize {
         let stored = &table.entries()[id];
-        if let Some(known) = self.resources.get(stored) {
-            return known.clone();
+        let address = Arc::as_ptr(stored).addr();
+        if let Some(&known) = self.by_address.get(&address).or_else(|| self.by_content.get(stored))
+        {
+            return known;
         }
         let service = table.encoded_attributes(id).find(|(key, _)| key == "service.name");
         let service = match service.map(|(_, value)| AnyValue::parse(value)) {
             Some(Ok(AnyValue::String(name))) => String::from_utf8_lossy(name).into_owned(),
             _ => String::new(),
         };
+        let service = service.as_str().id_in(&mut self.spans);
         let attributes: Vec<AttributeId> = table
             .encoded_attributes(id)
             .filter_map(|(name, value)| {
@@ -237,10 +244,28 @@ impl Table {
                 encoded_attribute(&mut self.spans, key, value)
             })
             .collect();
-        self.resource_bytes += stored.len() + service.len() + size_of_val(&*attributes);
-        let resource = Arc::new(Resource { service, attributes });
-        self.resources.insert(stored.clone(), resource.clone());
-        resource
+        self.resource_bytes += stored.len() + size_of_val(&*attributes);
+        let place = self.resources.len();
+        self.resources.push(Resource { service, attributes });
+        // This keeps the entry alive, so no other one can get its address.
+        self.by_content.insert(stored.clone(), place);
+        self.by_address.insert(address, place);
+        place
+    }
+}
+
+/// Returns the ids of the first `rows` texts of `column`. A null counts as the empty text.
+fn text_ids(column: &Texts, rows: usize, spans: &mut Spans) -> Vec<TextId> {
+    let mut look_up = |row: usize| column.get(row).unwrap_or_default().id_in(spans);
+    match column {
+        Texts::Dictionary(dictionary, values) if column.nulls().is_none() => {
+            let mut known: Vec<Option<TextId>> = vec![None; values.len()];
+            let keys = dictionary.keys().values();
+            (0..rows)
+                .map(|row| *known[keys[row] as usize].get_or_insert_with(|| look_up(row)))
+                .collect()
+        }
+        _ => (0..rows).map(look_up).collect(),
     }
 }
 
