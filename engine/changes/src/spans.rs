@@ -138,8 +138,8 @@ pub(crate) struct Row {
     pub(crate) weight: f32,
     pub(crate) start_unix_nano: u64,
     pub(crate) duration_nanos: u64,
-    attributes: Range<usize>,
-    links: Range<usize>,
+    attributes: Range<u32>,
+    links: Range<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -182,6 +182,11 @@ impl<T: Clone + Eq + std::hash::Hash> Numbered<T> {
 }
 
 impl Spans {
+    /// Begins a table with room for this many spans.
+    pub fn with_capacity(spans: usize) -> Self {
+        Self { rows: Vec::with_capacity(spans), ..Self::default() }
+    }
+
     fn store_key(&mut self, key: Key<'_>) -> StoredKey {
         match key {
             Key::Span(name) => StoredKey::Span(self.number(name)),
@@ -236,8 +241,8 @@ impl Spans {
             weight: span.weight,
             start_unix_nano: span.start_unix_nano,
             duration_nanos: span.duration_nanos,
-            attributes: attributes..self.attribute_lists.len(),
-            links: links..self.link_lists.len(),
+            attributes: attributes as u32..self.attribute_lists.len() as u32,
+            links: links as u32..self.link_lists.len() as u32,
         });
     }
 
@@ -340,11 +345,11 @@ impl Spans {
     }
 
     pub(crate) fn attributes_of(&self, row: &Row) -> &[AttributeId] {
-        &self.attribute_lists[row.attributes.clone()]
+        &self.attribute_lists[row.attributes.start as usize..row.attributes.end as usize]
     }
 
     pub(crate) fn links_of(&self, row: &Row) -> &[(TraceId, SpanId)] {
-        &self.link_lists[row.links.clone()]
+        &self.link_lists[row.links.start as usize..row.links.end as usize]
     }
 
     pub(crate) fn stored_key(&self, id: AttributeId) -> StoredKey {

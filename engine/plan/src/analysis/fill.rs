@@ -77,14 +77,14 @@ pub(super) struct Filler {
 }
 
 impl Filler {
-    /// Begins an empty table.
-    pub(super) fn new(metrics: Arc<ScanMetrics>, pool: &Pool) -> Self {
+    /// Begins an empty table with room for this many spans.
+    pub(super) fn new(spans: usize, metrics: Arc<ScanMetrics>, pool: &Pool) -> Self {
         let kib = pool.limit().and_then(|it| u32::try_from((it / READS_DIVISOR) >> 10).ok());
         let reads_kib = kib.unwrap_or(u32::MAX);
         Self {
             reads: Semaphore::new(reads_kib as usize),
             reads_kib,
-            table: Mutex::default(),
+            table: Mutex::new(Table { spans: Spans::with_capacity(spans), ..Table::default() }),
             memory: Reservation::new("sampled traces", pool),
             metrics,
         }

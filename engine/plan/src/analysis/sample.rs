@@ -233,7 +233,9 @@ impl Sampler {
         mut traces: Vec<KeptTrace>,
         at_once: usize,
     ) -> Result<Spans> {
-        let filler = Arc::new(Filler::new(self.metrics.clone(), &self.pool));
+        let rows =
+            traces.iter().filter(|it| self.wanted.reads(it.id)).map(|it| it.rows.len()).sum();
+        let filler = Arc::new(Filler::new(rows, self.metrics.clone(), &self.pool));
         let in_parts = traces.split_off(traces.partition_point(|it| it.piece < IN_PARTS));
         self.list_parts(&in_parts).await?;
         let merged = traces
