@@ -10,7 +10,7 @@ use skein_engine::{
     memory::mark_thread_of_rules,
     service::engine::{Engine, EngineSettings},
 };
-use skein_proto::otlp::trace::v1::Status;
+use skein_proto::otlp::trace::v1::{Span, Status};
 use skein_source::live::NoLiveSpans;
 use skein_spans::{BlockId, builder::SpanBuilder, schema::ColumnPolicy, set::SpanSet};
 use skein_testkit::effort::scale;
@@ -43,7 +43,11 @@ fn spans_of(minute: u64, count: u64) -> SpanSet {
         span.status = (is_b && minute >= 12).then(|| Status { code: 2, ..Status::default() });
         span
     };
-    let request = otlp::request("shop", (0..count).map(span).collect());
+    set_of((0..count).map(span).collect())
+}
+
+fn set_of(spans: Vec<Span>) -> SpanSet {
+    let request = otlp::request("shop", spans);
     let mut builder = SpanBuilder::default();
     skein_spans::otlp::decode::decode(&request.encode_to_vec(), &mut builder).unwrap();
     builder.snapshot()
@@ -144,6 +148,37 @@ fn pages_and_rules_count_only_the_minutes_that_have_changed() {
 #[test]
 fn a_rule_counts_no_deleted_span() {
     evaluate_repeatedly(100, true);
+}
+
+#[test]
+fn a_scan_of_indexed_blocks_leaves_counts_that_the_next_analysis_uses() {
+    let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
+    let indexer = Indexer::new(store.clone(), Habits::PLAIN);
+    indexer.clock.advance(Duration::from_secs(1200));
+    // This span has no duration bucket, but it belongs to the total of its minute.
+    let start = (FIRST_SECOND + 330) * SECOND;
+    let instant = otlp::span(trace_of(5, 1, 0).to_be_bytes(), 1, 0, "GET /", start, 0);
+    for set in (2..15).map(|minute| spans_of(minute, 100)).chain([set_of(vec![instant])]) {
+        wait(indexer.write(&tenant, BlockId::random(), set, ColumnPolicy::BLOCK));
+    }
+    wait(indexer.run_indexing(&tenant));
+    let new_engine = || {
+        let (store, catalog) = (store.clone(), indexer.catalog.clone());
+        wait(async {
+            Engine::new(store, catalog, Arc::new(NoLiveSpans), EngineSettings::default())
+        })
+    };
+    let analyse = |engine: &Engine, minute: u64| {
+        wait(engine.changes_over(engine, &tenant, window_from(minute))).unwrap()
+    };
+    let engine = new_engine();
+    assert_eq!(analyse(&engine, 0).0.spans, 1301);
+
+    // One engine reads the row groups only for their totals, and the other only for their operations.
+    let (found, read) = analyse(&engine, 1);
+    let (expected, read_afresh) = analyse(&new_engine(), 1);
+    assert_eq!(found, expected);
+    assert!(read.row_groups <= read_afresh.row_groups, "{read:?} {read_afresh:?}");
 }
 
 #[cfg(feature = "soak")]

@@ -1,8 +1,8 @@
 //! Keeps what an analysis has computed for the next one of the same tenant, whether a page, a command
 //! or a rule asks. The entries live in the series cache, which an erasure empties.
 //!
-//! Each entry begins with a *version*: a digest of all that its content depends on. An entry with
-//! another version is ignored, and then replaced.
+//! Each entry begins with a *version*: a digest of its time, and one of all else that its content depends
+//! on. An entry with another version is ignored, and then replaced.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +24,13 @@ const STEP_ENTRIES: u64 = 128;
 const SIMILAR_STEPS: usize = 16;
 const DAY_SECONDS: u32 = 86_400;
 
-type Version = [u8; 8];
+type Version = [u8; 16];
+/// The length of the part of a version that stands for the time.
+const TIME_BYTES: usize = 8;
+
+fn version_of(time: impl Hash, content: impl Hash) -> Version {
+    ((u128::from(digest(time)) << 64) | u128::from(digest(content))).to_be_bytes()
+}
 
 /// The entries of one tenant, as the analysis of one window uses them.
 pub(super) struct AnalysisCache<'a> {
@@ -73,7 +79,7 @@ impl<'a> AnalysisCache<'a> {
     /// Masks and downsampling may keep that number, and are therefore part of the version.
     fn version(&self, seconds: Range<u64>, spans: u64) -> Version {
         let downsampled = self.sources.last_downsampled_second(&seconds);
-        digest((seconds, spans, downsampled, self.erasures)).to_le_bytes()
+        version_of(seconds, (spans, downsampled, self.erasures))
     }
 
     /// Returns the slot of a step that has `spans` now. `is_folding` says that the read folds some
@@ -99,6 +105,17 @@ impl<'a> AnalysisCache<'a> {
         self.get(&slot.of_all, slot.version).or_else(|| self.get(&slot.of_similar, slot.version))
     }
 
+    /// Returns true if one of `steps` has an entry, which may be outdated. See [`slot`](Self::slot).
+    pub(super) fn has_any_counts(&self, steps: Steps, is_folding: bool) -> bool {
+        (0..steps.len).rev().any(|step| {
+            let slot = self.slot(steps, step, 0, is_folding);
+            [&slot.of_all, &slot.of_similar]
+                .into_iter()
+                .filter_map(|name| self.entries.baseline(name))
+                .any(|entry| entry.starts_with(&slot.version[..TIME_BYTES]))
+        })
+    }
+
     pub(super) fn put_counts(&self, slot: &StepSlot, counts: &[u8], has_all_names: bool) {
         self.put(if has_all_names { &slot.of_all } else { &slot.of_similar }, slot.version, counts);
     }
@@ -114,7 +131,7 @@ impl<'a> AnalysisCache<'a> {
 
     fn answer_version(&self, sources: u64) -> Version {
         let Window { start_seconds, end_seconds } = self.window;
-        digest((start_seconds, end_seconds, sources, self.erasures)).to_le_bytes()
+        version_of((start_seconds, end_seconds), (sources, self.erasures))
     }
 
     /// The name has no time, so that the answers of a moving window replace each other.

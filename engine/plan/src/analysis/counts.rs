@@ -1,9 +1,13 @@
 //! Counts spans per step of time, operation, status and size of duration.
 //!
-//! Counting by operation is expensive, and consecutive analyses have nearly the same steps. So each read
-//! begins with a cheap query for the total number of spans per step. A step whose total is that of its
+//! Counting by operation is expensive, and consecutive analyses have nearly the same steps. So a read
+//! begins with a cheaper query for the total number of spans per step. A step whose total is that of its
 //! cache entry is taken from the [cache](super::cache). Only the others are counted: the newest steps,
 //! and those that have gained late spans.
+//!
+//! The first read of a time that is wholly indexed needs no such query if it scans the blocks, because the
+//! scan finds the totals too. A time with unindexed spans is recent and will probably be read again, so its
+//! query is made at once, and leaves its results in the series cache.
 //!
 //! A table has a bounded number of operations. Beyond it, the services with the most span names are
 //! *folded*: counted as a whole, without names.
@@ -80,11 +84,13 @@ impl Counter {
         let read = Read {
             analysis,
             steps,
-            totals: totals(analysis, steps).await?,
             folded: self.folded.get().map_or(&[][..], Vec::as_slice),
             cache: AnalysisCache::of(&analysis.sources, self.window),
         };
-        let table = read.table().await?;
+        let table = match read.first_scan().await? {
+            Some(table) => table,
+            None => read.table(&totals(analysis, steps).await?).await?,
+        };
         self.folded.get_or_init(|| table.folded_services());
         self.is_degraded.fetch_or(table.is_degraded, Relaxed);
         table.into_series(steps.len, &analysis.memory)
@@ -95,25 +101,43 @@ impl Counter {
 struct Read<'a> {
     analysis: &'a Analysis,
     steps: Steps,
-    /// The number of spans in each step.
-    totals: Vec<u64>,
     /// The services that are folded from the start.
     folded: &'a [Arc<str>],
     cache: Option<AnalysisCache<'a>>,
 }
 
 impl Read<'_> {
-    async fn table(&self) -> Result<CountTable> {
+    /// Counts all steps without a query for their totals. Returns None if the cache has some of them, or
+    /// unless all their spans are in a few indexed blocks.
+    async fn first_scan(&self) -> Result<Option<CountTable>> {
+        let intervals = intervals_of(self.steps)?;
+        let Some(spans) = scanned::spans_if_all_indexed(self.analysis, intervals).await? else {
+            return Ok(None);
+        };
+        let is_folding = !self.folded.is_empty();
+        if self.cache.as_ref().is_some_and(|cache| cache.has_any_counts(self.steps, is_folding)) {
+            return Ok(None);
+        }
+        let mut table = CountTable::new(self.folded, &self.analysis.memory);
+        let found = scanned::count_few_indexed(self.analysis, intervals, spans, &mut table).await?;
+        let Some(totals) = found else { return Ok(None) };
+        table.finish_scan()?;
+        self.keep(0..self.steps.len, &table, &totals);
+        Ok(Some(table))
+    }
+
+    /// `totals` has the number of spans in each step.
+    async fn table(&self, totals: &[u64]) -> Result<CountTable> {
         let mut cached = Vec::new();
         let mut changed = Vec::new();
-        for step in (0..self.steps.len).filter(|&step| self.totals[step] > 0) {
-            match self.cached_counts(step) {
+        for step in (0..self.steps.len).filter(|&step| totals[step] > 0) {
+            match self.cached_counts(step, totals[step]) {
                 Some(counts) => cached.push((step, counts)),
                 None => changed.push(step),
             }
         }
         let is_refresh = !cached.is_empty();
-        let runs = self.runs(&changed, is_refresh);
+        let runs = self.runs(&changed, totals, is_refresh);
 
         let mut table = CountTable::new(self.folded, &self.analysis.memory);
         for (step, counts) in cached {
@@ -122,8 +146,9 @@ impl Read<'_> {
             }
         }
         for run in runs {
-            let counted = self.count(run.clone(), is_refresh).await?;
-            self.keep(run.clone(), &counted);
+            let spans: u64 = totals[run.clone()].iter().sum();
+            let counted = self.count(run.clone(), spans, is_refresh).await?;
+            self.keep(run.clone(), &counted, totals);
             if run.len() == self.steps.len {
                 table = counted;
                 break;
@@ -137,26 +162,26 @@ impl Read<'_> {
         Ok(table)
     }
 
-    fn cached_counts(&self, step: usize) -> Option<Vec<u8>> {
+    fn cached_counts(&self, step: usize, spans: u64) -> Option<Vec<u8>> {
         let cache = self.cache.as_ref()?;
-        cache.counts(&cache.slot(self.steps, step, self.totals[step], !self.folded.is_empty()))
+        cache.counts(&cache.slot(self.steps, step, spans, !self.folded.is_empty()))
     }
 
     /// Puts the steps of `run` into the cache, unless lack of memory has cost them their names.
-    fn keep(&self, run: Range<usize>, counted: &CountTable) {
+    fn keep(&self, run: Range<usize>, counted: &CountTable, totals: &[u64]) {
         let Some(cache) = self.cache.as_ref().filter(|_| !counted.is_degraded) else { return };
         let has_all_names = counted.folded_services().is_empty();
-        for (step, counts) in run.zip(counted.encoded_steps()).filter(|it| self.totals[it.0] > 0) {
-            let slot = cache.slot(self.steps, step, self.totals[step], !self.folded.is_empty());
+        for (step, counts) in run.zip(counted.encoded_steps()).filter(|it| totals[it.0] > 0) {
+            let slot = cache.slot(self.steps, step, totals[step], !self.folded.is_empty());
             cache.put_counts(&slot, &counts, has_all_names);
         }
     }
 
     /// Returns the ranges of steps to count, which cover the ascending steps `changed`.
-    fn runs(&self, changed: &[usize], is_refresh: bool) -> Vec<Range<usize>> {
+    fn runs(&self, changed: &[usize], totals: &[u64], is_refresh: bool) -> Vec<Range<usize>> {
         let hull = |steps: &[usize]| steps[0]..steps[steps.len() - 1] + 1;
         let is_next = |one: &usize, other: &usize| one + 1 == *other;
-        let spans: u64 = changed.iter().map(|&step| self.totals[step]).sum();
+        let spans: u64 = changed.iter().map(|&step| totals[step]).sum();
         if changed.is_empty() {
             Vec::new()
         } else if !self.folded.is_empty() && spans > UNDIVIDED_SPANS_MAX {
@@ -170,19 +195,20 @@ impl Read<'_> {
         }
     }
 
-    /// Counts all sources in the steps of `run`. The first step of the table is that of the run.
-    async fn count(&self, run: Range<usize>, is_refresh: bool) -> Result<CountTable> {
+    /// Counts all sources in the steps of `run`, which have this many `spans`. The first step of the table
+    /// is that of the run.
+    async fn count(&self, run: Range<usize>, spans: u64, is_refresh: bool) -> Result<CountTable> {
         let mut table = CountTable::new(self.folded, &self.analysis.memory);
         if is_refresh && run.len() <= SHORT_RUN_STEPS {
             table.defer_folding();
         }
         let start_seconds = self.steps.start_seconds + run.start as u32 * self.steps.step_seconds;
         let intervals = intervals_of(Steps { start_seconds, len: run.len(), ..self.steps })?;
-        let spans: u64 = self.totals[run].iter().sum();
 
         scanned::count_unindexed(self.analysis, intervals, &mut table).await?;
-        let is_counted =
-            scanned::count_few_indexed(self.analysis, intervals, spans, &mut table).await?;
+        let is_counted = scanned::count_few_indexed(self.analysis, intervals, spans, &mut table)
+            .await?
+            .is_some();
         table.finish_scan()?;
         if !is_counted {
             Box::pin(indexed::count(self.analysis, intervals, &mut table)).await?;

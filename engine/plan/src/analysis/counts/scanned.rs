@@ -45,18 +45,37 @@ const SPAN_BYTES: usize = 34;
 const SCANNED_SPANS_MAX: u64 = 2_000_000;
 const SCANNED_BLOCKS_MAX: usize = 32;
 
-/// If the indexed blocks of `intervals` are few and small, adds their spans and returns true. `spans` is
-/// the number of all spans in `intervals`. Errors: those of the sources, `Exhausted`.
+/// Returns an upper bound of the spans in `intervals`, or None if some of them may be unindexed.
+/// Errors: those of the sources, `Exhausted`.
+pub(super) async fn spans_if_all_indexed(
+    analysis: &Analysis,
+    intervals: Intervals,
+) -> Result<Option<u64>> {
+    let sources = analysis.unmerged().await?;
+    let seconds = seconds_of(Some(intervals.window()));
+    let split = sources.split_traces().await?;
+    let has_split_traces = !split.within(&Ranges::from_iter([seconds.clone()]), None).is_empty();
+    let (unindexed, _) = scan_units(sources.sources().await?, Some(intervals.window()));
+    if has_split_traces || !unindexed.is_empty() {
+        return Ok(None);
+    }
+    let segments = sources.indexed().into_iter().flat_map(|part| &part.segments);
+    Ok(Some(segments.filter(|it| it.times.overlaps(&seconds)).map(|it| it.totals.spans).sum()))
+}
+
+/// If the indexed blocks of `intervals` are few and small, adds their spans and returns their number in
+/// each interval. `spans` is at least the number of all spans in `intervals`.
+/// Errors: those of the sources, `Exhausted`.
 pub(super) async fn count_few_indexed(
     analysis: &Analysis,
     intervals: Intervals,
     spans: u64,
     table: &mut CountTable,
-) -> Result<bool> {
+) -> Result<Option<Vec<u64>>> {
     let sources = analysis.unmerged().await?;
-    let Some(part) = sources.indexed() else { return Ok(true) };
+    let Some(part) = sources.indexed() else { return Ok(Some(vec![0; intervals.count()])) };
     if spans > SCANNED_SPANS_MAX {
-        return Ok(false);
+        return Ok(None);
     }
     let seconds = seconds_of(Some(intervals.window()));
     let mut segments = part.segments.clone();
@@ -66,10 +85,10 @@ pub(super) async fn count_few_indexed(
     // Downsampling has dropped spans that the rollups still count.
     let is_downsampled = sources.last_downsampled_second(&seconds).is_some();
     if blocks.len() > SCANNED_BLOCKS_MAX || is_downsampled {
-        return Ok(false);
+        return Ok(None);
     }
-    count_open(analysis, &sources.scan_batch(blocks, 0).await?, intervals, table).await?;
-    Ok(true)
+    let set = sources.scan_batch(blocks, 0).await?;
+    Ok(Some(count_open(analysis, &set, intervals, table).await?))
 }
 
 /// Adds the unindexed spans that start in `intervals`. Errors: those of the sources, `Exhausted`.
@@ -90,23 +109,26 @@ pub(super) async fn count_unindexed(
     Ok(())
 }
 
+/// Adds the spans of the open sources of `set`, and returns their number in each interval.
 async fn count_open(
     analysis: &Analysis,
     set: &Arc<SourceSet>,
     intervals: Intervals,
     table: &mut CountTable,
-) -> Result<()> {
+) -> Result<Vec<u64>> {
     let (mut reads, pool) = (Vec::new(), pool_of(&analysis.context));
     for unit in scan_units(set.sources().await?, Some(intervals.window())).0 {
         let metrics = analysis.metrics.clone();
         reads.push(spawned(SortedSpans::read(set.clone(), unit, intervals, metrics, pool.clone())));
     }
     let mut groups = stream::iter(reads).buffered(analysis.reads_at_once());
+    let mut totals = vec![0_u64; intervals.count()];
     while let Some(group) = groups.try_next().await? {
         group.add_to(table);
         table.settle()?;
+        totals.iter_mut().zip(&group.totals).for_each(|(total, spans)| *total += spans);
     }
-    Ok(())
+    Ok(totals)
 }
 
 fn fields() -> [FieldRef; 4] {
@@ -135,6 +157,8 @@ struct SortedSpans {
     /// For each span, the bits of its service, its name and its cell. They are in the order of services
     /// and names.
     keys: Vec<u64>,
+    /// The spans of each interval, including those that are too short for a bucket.
+    totals: Vec<u64>,
     _memory: Reservation,
 }
 
@@ -171,10 +195,13 @@ impl SortedSpans {
         let (traces, offsets) =
             (FrameTraces::of(&frame)?, frame.ints(Column::StartOffset)?.values());
         let (mut finder, mut keys) = (intervals.finder(), Vec::with_capacity(frame.len()));
+        let mut totals = vec![0_u64; intervals.count()];
         for (trace_start, rows) in traces.iter() {
             for row in rows.filter(|&row| active.value(row)) {
                 let step = finder.find(trace_start.wrapping_add(offsets[row]) as u64);
-                let Some((step, bucket)) = step.zip(buckets[row]) else { continue };
+                let Some(step) = step else { continue };
+                totals[step as usize] += 1;
+                let Some(bucket) = buckets[row] else { continue };
                 let failed = Some(statuses.rows[row] as usize) == error;
                 let operation =
                     u64::from(services.rows[row]) << CODE_BITS | u64::from(name_codes[row]);
@@ -184,7 +211,7 @@ impl SortedSpans {
         }
         keys = sorted_by_code(&keys, names.len(), name_of);
         keys = sorted_by_code(&keys, services.values.len(), service_of);
-        Ok(Self { services: services.values, names: Some(names), keys, _memory: memory })
+        Ok(Self { services: services.values, names: Some(names), keys, totals, _memory: memory })
     }
 
     fn add_to(&self, table: &mut CountTable) {
