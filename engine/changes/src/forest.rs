@@ -1,7 +1,7 @@
 //! Spans as trees. Traces, spans, services and operations are numbered in an order that depends only
 //! on their content.
 
-use std::ops::Range;
+use std::{cmp::Ordering, ops::Range};
 
 use hashbrown::{HashMap, HashSet};
 use skein_traceql::Kind;
@@ -55,6 +55,26 @@ pub(crate) struct Trace {
     pub(crate) start_unix_nano: u64,
 }
 
+/// A span of the trace that is being added.
+#[derive(Clone, Copy)]
+struct Member<'a> {
+    /// The id of the span.
+    id: u64,
+    row: &'a Row,
+    operation: usize,
+}
+
+impl Member<'_> {
+    /// Orders the copies of one span. The shape of the tree must not depend on which was read first.
+    fn cmp_copies(&self, other: &Self) -> Ordering {
+        let key = |&Self { row, operation, .. }: &Self| {
+            let times = (row.start_unix_nano, row.duration_nanos);
+            (times, operation, row.failed, !row.matched, row.parent_id, row.kind as u8)
+        };
+        key(self).cmp(&key(other))
+    }
+}
+
 impl Node<'_> {
     /// Unix seconds.
     pub(crate) fn start(&self) -> f64 {
@@ -78,21 +98,12 @@ impl<'a> Forest<'a> {
         pairs.sort_unstable_by_key(texts);
         let numbers: HashMap<(u32, u32), usize> = pairs.iter().copied().zip(0..).collect();
 
-        let mut rows: Vec<(u64, &Row, usize)> = (spans.rows.iter())
-            .map(|row| (trace_rank(&row.trace_id), row, numbers[&(row.service, row.name)]))
-            .collect();
-        // The first sort reads no row, and the second one only those of one trace at a time.
-        rows.sort_unstable_by_key(|it| it.0);
-        for trace in rows.chunk_by_mut(|a, b| a.0 == b.0) {
-            trace.sort_unstable_by_key(|&(_, row, operation)| {
-                let ids = (u128::from_be_bytes(row.trace_id), u64::from_be_bytes(row.span_id));
-                let times = (row.start_unix_nano, row.duration_nanos);
-                // The shape of the tree must not depend on which copy of a span was read first.
-                let place = (row.parent_id, row.kind as u8);
-                (ids, times, operation, row.failed, !row.matched, place)
-            });
-        }
-        rows.dedup_by_key(|(_, row, _)| (row.trace_id, row.span_id));
+        // A source adds the spans of a trace together as a rule, so there are far fewer runs than rows.
+        let mut runs: Vec<(u64, TraceId, &'a [Row])> =
+            (spans.rows.chunk_by(|a, b| a.trace_id == b.trace_id))
+                .map(|run| (trace_rank(&run[0].trace_id), run[0].trace_id, run))
+                .collect();
+        runs.sort_unstable_by_key(|run| (run.0, run.1));
 
         let mut services = Vec::new();
         let mut service_numbers = Vec::with_capacity(pairs.len());
@@ -103,7 +114,7 @@ impl<'a> Forest<'a> {
 
         let mut forest = Self {
             spans,
-            nodes: Vec::with_capacity(rows.len()),
+            nodes: Vec::with_capacity(spans.rows.len()),
             traces: Vec::new(),
             operations: pairs.iter().map(texts).collect(),
             services,
@@ -111,38 +122,48 @@ impl<'a> Forest<'a> {
             places: vec![[0; 2]; pairs.len()],
             transports: pairs.iter().map(|it| wording::is_transport(spans.text(it.1))).collect(),
         };
-        for trace in rows.chunk_by(|a, b| a.1.trace_id == b.1.trace_id) {
-            forest.add_trace(trace);
+        let mut members: Vec<Member<'a>> = Vec::new();
+        for trace in runs.chunk_by(|a, b| a.1 == b.1) {
+            members.clear();
+            members.extend(trace.iter().flat_map(|run| run.2).map(|row| Member {
+                id: u64::from_be_bytes(row.span_id),
+                row,
+                operation: numbers[&(row.service, row.name)],
+            }));
+            members.sort_unstable_by(|a, b| a.id.cmp(&b.id).then_with(|| a.cmp_copies(b)));
+            members.dedup_by_key(|it| it.id);
+            forest.add_trace(&members);
         }
         forest
     }
 
     /// Adds the spans of a trace, which are in the order of their ids. Spans whose parents form a
     /// circle are below no root, and are left out.
-    fn add_trace(&mut self, rows: &[(u64, &'a Row, usize)]) {
-        let ids: Vec<u64> = rows.iter().map(|it| u64::from_be_bytes(it.1.span_id)).collect();
-        let place = |id: SpanId| ids.binary_search(&u64::from_be_bytes(id)).ok();
-        let mut family: Vec<(Option<usize>, (bool, u64), usize)> = (rows.iter().enumerate())
-            .map(|(at, (_, row, _))| {
+    fn add_trace(&mut self, members: &[Member<'a>]) {
+        let place =
+            |id: SpanId| members.binary_search_by_key(&u64::from_be_bytes(id), |it| it.id).ok();
+        let mut family: Vec<(Option<usize>, (bool, u64), usize)> = (members.iter().enumerate())
+            .map(|(at, &Member { row, .. })| {
                 let parent = place(row.parent_id).filter(|&parent| parent != at);
                 let parent = parent.filter(|_| row.parent_id != [0; 8]);
                 // The server span comes right after its client span, before steps such as a DNS lookup.
                 let is_step = parent
-                    .is_some_and(|it| rows[it].1.kind == Kind::Client && !enters(rows[it].1, row));
+                    .map(|it| members[it].row)
+                    .is_some_and(|it| it.kind == Kind::Client && !enters(it, row));
                 (parent, (is_step, row.start_unix_nano), at)
             })
             .collect();
         family.sort_unstable();
         let children = |parent: Option<usize>| {
             let from = family.partition_point(|child| child.0 < parent);
-            let to = family.partition_point(|child| child.0 <= parent);
+            let to = from + family[from..].iter().take_while(|child| child.0 == parent).count();
             family[from..to].iter().rev().map(|child| child.2)
         };
 
         let first = self.nodes.len();
         let mut stack: Vec<(usize, Option<usize>)> = children(None).map(|at| (at, None)).collect();
         while let Some((at, parent)) = stack.pop() {
-            let (_, row, operation) = rows[at];
+            let Member { row, operation, .. } = members[at];
             let node = self.nodes.len();
             let local = parent.map(|parent| &self.nodes[parent]).filter(|it| !enters(it.row, row));
             let entry = local.map_or(node, |parent| parent.entry);
@@ -170,7 +191,7 @@ impl<'a> Forest<'a> {
         }
         let starts = self.nodes[first..].iter().map(|node| node.start_unix_nano);
         if let Some(start_unix_nano) = starts.min() {
-            self.traces.push(Trace { id: rows[0].1.trace_id, nodes, start_unix_nano });
+            self.traces.push(Trace { id: members[0].row.trace_id, nodes, start_unix_nano });
         }
     }
 
