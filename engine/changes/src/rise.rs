@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use crate::{
-    scan::{self, Cause, Cell, Episode, Rule},
+    scan::{self, Cell, Episode, Rule},
     statistics::{median, quantile},
 };
 
@@ -36,20 +36,6 @@ const OBVIOUS_SECONDS: f64 = 0.25;
 
 /// The limits are the powers of two up to this exponent.
 const DOUBLINGS_MAX: i32 = 16;
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Size {
-    /// Unix seconds.
-    pub(crate) time: f64,
-    /// The size divided by the usual size.
-    pub(crate) ratio: f64,
-    /// The seconds from `time` until its spans have ended.
-    pub(crate) seconds: f64,
-    /// The seconds that a message has spent in its queue before `time`.
-    pub(crate) waited: f64,
-    /// The step that has grown most, if the size has several.
-    pub(crate) cause: Option<Cause>,
-}
 
 pub(crate) struct Rise {
     pub(crate) episode: Episode,
@@ -82,8 +68,12 @@ pub(crate) fn has_baseline(baseline: usize, added_seconds: f64) -> bool {
 
 /// Returns the rises of observations that are in the order of time. Of rises that overlap, it
 /// returns the clearest one that `matters`. Times vary with the load, but numbers of calls do not.
+///
+/// `ratios` are the sizes divided by the usual size. `describe` returns the cell of an observation,
+/// whose tally is ignored. Most healthy series are ruled out without calling it.
 pub(crate) fn rises(
-    sizes: &[Size],
+    ratios: &[f64],
+    describe: impl Fn(usize) -> Cell,
     peers: usize,
     complete_until: f64,
     varies_with_load: bool,
@@ -99,33 +89,35 @@ pub(crate) fn rises(
     let mut found = Vec::new();
     let mut above_last = usize::MAX;
     let mut cells: Vec<Cell> = Vec::new();
+    let mut is_described = false;
     for limit in (1..=DOUBLINGS_MAX).map(|doublings| 2_f64.powi(doublings)) {
-        let above = sizes.iter().filter(|size| size.ratio >= limit).count();
+        let above = ratios.iter().filter(|&&ratio| ratio >= limit).count();
         if (above as f64) < scan::HITS_MIN {
             break;
         }
         if std::mem::replace(&mut above_last, above) == above {
             continue;
         }
-        if cells.is_empty() {
-            cells.extend(sizes.iter().map(|it| Cell {
-                seconds: it.seconds,
-                waited: it.waited,
-                cause: it.cause,
-                ..Cell::one(it.time, false)
-            }));
+        cells.resize(ratios.len(), Cell::one(0.0, false));
+        for (cell, &ratio) in cells.iter_mut().zip(ratios) {
+            cell.tally.hits = f64::from(u8::from(ratio >= limit));
         }
-        for (cell, size) in cells.iter_mut().zip(sizes) {
-            cell.tally.hits = f64::from(u8::from(size.ratio >= limit));
+        if !is_described {
+            if !scan::may_have_episodes(&cells, rule) {
+                continue;
+            }
+            for (at, cell) in cells.iter_mut().enumerate() {
+                *cell = Cell { tally: cell.tally, ..describe(at) };
+            }
+            is_described = true;
         }
         let episodes = scan::episodes(&cells, rule);
         for episode in &episodes {
-            let hits: Vec<_> =
-                episode.cells.clone().filter(|&at| sizes[at].ratio >= limit).collect();
-            let outside = outside(sizes.len(), &episodes);
+            let hits: Vec<_> = episode.cells.clone().filter(|&at| ratios[at] >= limit).collect();
+            let outside = outside(ratios.len(), &episodes);
             let times = |percentile: f64| {
-                median(hits.iter().map(|&at| sizes[at].ratio))
-                    / quantile(outside.iter().map(|&at| sizes[at].ratio), percentile).max(1.0)
+                median(hits.iter().map(|&at| ratios[at]))
+                    / quantile(outside.iter().map(|&at| ratios[at]), percentile).max(1.0)
             };
             let percentile = 1.0 - episode.inside.share() / 2.0;
             let factor = times(percentile);
@@ -134,7 +126,7 @@ pub(crate) fn rises(
             }
         }
     }
-    found.retain(|rise| (!varies_with_load || rise.is_sure(peers, sizes.len())) && matters(rise));
+    found.retain(|rise| (!varies_with_load || rise.is_sure(peers, ratios.len())) && matters(rise));
     found.sort_by(|a, b| b.episode.score.total_cmp(&a.episode.score));
     let mut rises: Vec<Rise> = Vec::new();
     for rise in found {

@@ -246,6 +246,13 @@ pub(crate) fn episodes_with_margin(cells: &[Cell], rule: Rule, margin: usize) ->
     episodes
 }
 
+/// Returns false only if cells with these tallies have no [`episodes`], whatever their other fields.
+/// It does so for most healthy series.
+pub(crate) fn may_have_episodes(cells: &[Cell], rule: Rule) -> bool {
+    let scan = Scan::new(cells, rule);
+    scan.may_have_period() || scan.may_be_divided()
+}
+
 /// Returns a run of bursts, such as a crash loop. Its own dispersion hides it from [`episodes`]. It
 /// is new if the healthy time before it is twice as long as its longest pause.
 pub(crate) fn bursts(cells: &[Cell], rule: Rule) -> Option<Episode> {
@@ -348,35 +355,15 @@ impl<'a> Scan<'a> {
         if self.rest.hits < HITS_MIN {
             return None;
         }
-        let overall = self.rest.estimate();
         let least_score = score_min(self.rule.peers);
-        let loss_max = self.rest.healthy_loss_max();
-        let ln_one_share = LazyCell::new(|| self.rest.ln_healthy());
+        let may_beat = self.score_test();
         let mut best: Option<(f64, Range<usize>)> = None;
-        let mut pairs = vec![
-            (overall / 8.0, overall),
-            (overall / 2.0, (1.0 + overall) / 2.0),
-            (overall / 2.0, overall * 2.0),
-            (overall / 2.0, overall * 8.0),
-            (overall / 2.0, overall * 32.0),
-        ];
+        let mut pairs = self.first_shares().to_vec();
         for _ in 0..2 {
-            for (low, high) in pairs.drain(..).filter(|&(low, high)| low < high && high < 1.0) {
+            for (low, high) in pairs.drain(..) {
                 for range in self.likeliest(low, high) {
                     let to_beat = best.as_ref().map_or(least_score, |best| best.0);
-                    // Nearly all series are healthy, and their scores need not be computed. The
-                    // cheapest test comes first. A score averages over all shares, so it is lower
-                    // than with the shares that fit best.
-                    let may_win = |range: &Range<usize>| {
-                        let inside = self.tally(range);
-                        let outside = self.rest.minus(inside);
-                        let least = to_beat - SCORE_ERROR_MAX;
-                        self.stands_out(inside, outside)
-                            && inside.gain_max(outside) + loss_max > least
-                            && inside.ln_own_share() + outside.ln_own_share() - *ln_one_share
-                                > least
-                    };
-                    if !may_win(&range) && !may_win(&(range.start..self.cells.len())) {
+                    if !may_beat(&range, to_beat) {
                         continue;
                     }
                     let range = self.until_recovery(range);
@@ -392,10 +379,50 @@ impl<'a> Scan<'a> {
         best.map(|(_, range)| range)
     }
 
+    /// Returns false only if [`best`](Self::best) finds nothing. It reads only the tallies.
+    fn may_have_period(&self) -> bool {
+        let least_score = score_min(self.rule.peers);
+        let may_beat = self.score_test();
+        (self.first_shares().into_iter())
+            .any(|(low, high)| self.likeliest(low, high).any(|range| may_beat(&range, least_score)))
+    }
+
+    /// Returns the pairs of shares, outside and inside, with which the search for a period begins.
+    fn first_shares(&self) -> [(f64, f64); 5] {
+        let overall = self.rest.estimate();
+        [
+            (overall / 8.0, overall),
+            (overall / 2.0, (1.0 + overall) / 2.0),
+            (overall / 2.0, overall * 2.0),
+            (overall / 2.0, overall * 8.0),
+            (overall / 2.0, overall * 32.0),
+        ]
+    }
+
+    /// Returns a test of whether a period may beat a score, as it is or if it lasts to the end. Nearly
+    /// all series are healthy, and their scores need not be computed.
+    fn score_test(&self) -> impl Fn(&Range<usize>, f64) -> bool {
+        let loss_max = self.rest.healthy_loss_max();
+        let ln_one_share = LazyCell::new(move || self.rest.ln_healthy());
+        move |range: &Range<usize>, to_beat: f64| {
+            let least = to_beat - SCORE_ERROR_MAX;
+            [range.end, self.cells.len()].into_iter().any(|end| {
+                let inside = self.tally(&(range.start..end));
+                let outside = self.rest.minus(inside);
+                // The cheapest test comes first. A score averages over all shares, so it is lower
+                // than with the shares that fit best.
+                self.stands_out(inside, outside)
+                    && inside.gain_max(outside) + loss_max > least
+                    && inside.ln_own_share() + outside.ln_own_share() - *ln_one_share > least
+            })
+        }
+    }
+
     /// Returns, for each free stretch, its likeliest period and its likeliest period that lasts to
     /// the end, if the share is `high` inside and `low` outside.
     fn likeliest(&self, low: f64, high: f64) -> impl Iterator<Item = Range<usize>> {
-        let ranges = self.free().flat_map(move |free| {
+        let is_rise = low < high && high < 1.0;
+        let ranges = self.free().filter(move |_| is_rise).flat_map(move |free| {
             let (_, best, last) = likeliest_in(self.cells, free, low, high);
             [best, last]
         });
@@ -603,6 +630,45 @@ impl<'a> Scan<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns 200 cells, one per second. A hit has the cause that `cause_at` returns.
+    fn cells_of(cause_at: impl Fn(u32) -> Option<Cause>) -> Vec<Cell> {
+        let cell = |at: u32| {
+            let cause = cause_at(at);
+            Cell { cause, ..Cell::one(f64::from(at), cause.is_some()) }
+        };
+        (0..200).map(cell).collect()
+    }
+
+    #[test]
+    fn tallies_rule_out_only_series_without_episodes() {
+        let rule = Rule {
+            peers: 100,
+            factor: 5.0,
+            seconds_min: 15.0,
+            from_start: true,
+            complete_until: 200.0,
+        };
+        let passes = |cells: &[Cell]| {
+            let bare = |cell: &Cell| Cell::one(0.0, cell.tally.hits > 0.0);
+            may_have_episodes(&cells.iter().map(bare).collect::<Vec<_>>(), rule)
+        };
+        let steady = cells_of(|at| at.is_multiple_of(10).then_some(Cause::Gap));
+        assert!(!passes(&steady));
+        assert!(episodes(&steady, rule).is_empty());
+
+        let one_fault = cells_of(|at| (at >= 150).then_some(Cause::Gap));
+        assert!(passes(&one_fault));
+        assert_eq!(episodes(&one_fault, rule).len(), 1);
+
+        // Neither fault stands out from the rest. Only their causes tell them apart.
+        let two_faults = cells_of(|at| match at {
+            0..80 => Some(Cause::Gap),
+            80..120 => None,
+            _ => Some(Cause::Step(0, None)),
+        });
+        assert!(passes(&two_faults));
+    }
 
     #[test]
     fn no_score_exceeds_the_bound_that_rules_out_periods() {

@@ -9,7 +9,7 @@ use crate::{
     chart,
     labels::Label,
     requests::TraceKind,
-    rise::{self, Rise, SECONDS_MIN, Size},
+    rise::{self, Rise, SECONDS_MIN},
     sample::Sample,
     scan::{self, Cell, Episode, Rule},
     statistics::{heaviest, median, quantile, usual},
@@ -122,17 +122,13 @@ impl Calls<'_> {
             return Vec::new();
         }
         let usual = usual(self.counts.iter().copied()).max(1.0);
-        let sizes: Vec<Size> = (self.counts.iter().enumerate())
-            .map(|(at, count)| Size {
-                time: self.time(at),
-                ratio: count / usual,
-                seconds: self.visits.forest.nodes[self.parents[at]].seconds(),
-                waited: 0.0,
-                cause: None,
-            })
-            .collect();
-        let rises = rise::rises(&sizes, self.peers, self.visits.complete_until, false, |rise| {
-            let seconds = |places: &[usize]| median(places.iter().map(|&at| sizes[at].seconds));
+        let ratios: Vec<f64> = self.counts.iter().map(|count| count / usual).collect();
+        let seconds_of = |at: usize| self.visits.forest.nodes[self.parents[at]].seconds();
+        let describe =
+            |at: usize| Cell { seconds: seconds_of(at), ..Cell::one(self.time(at), false) };
+        let until = self.visits.complete_until;
+        let rises = rise::rises(&ratios, describe, self.peers, until, false, |rise| {
+            let seconds = |places: &[usize]| median(places.iter().map(|&at| seconds_of(at)));
             rise.factor >= REPEATS_FACTOR
                 && rise::has_baseline(
                     rise.outside.len(),

@@ -10,9 +10,9 @@ use crate::{
     answers::Operation,
     chart,
     requests::TraceKind,
-    rise::{self, LARGE_FACTOR, Rise, Size},
+    rise::{self, LARGE_FACTOR, Rise},
     sample::Sample,
-    scan::{Cause, HITS_MIN, OBSERVATIONS_MIN},
+    scan::{Cause, Cell, HITS_MIN, OBSERVATIONS_MIN},
     series::{Observation, Series},
     statistics::{difference_at_least, frequent, heaviest, median, quantile},
     text::{duration, duration_condition, operation_condition, percent},
@@ -190,21 +190,22 @@ impl<'a> Search<'a> {
     }
 
     fn findings(&self, sample: &Sample, peers: usize) -> Vec<Finding> {
-        let sizes: Vec<Size> = (self.traces.iter().zip(&self.times))
-            .map(|(trace, time)| Size {
-                time: self.visits.forest.nodes[trace[0].node].start(),
-                ratio: time.ratio(),
+        let ratios: Vec<f64> = self.times.iter().map(|time| time.ratio()).collect();
+        let describe = |at: usize| {
+            let trace = self.traces[at];
+            Cell {
                 seconds: self.visits.seconds_to_end(trace),
-                waited: 0.0,
-                cause: if time.ratio() >= SIZES_MIN[0].0 { self.cause(trace) } else { None },
-            })
-            .collect();
+                cause: if ratios[at] >= SIZES_MIN[0].0 { self.cause(trace) } else { None },
+                ..Cell::one(self.visits.forest.nodes[trace[0].node].start(), false)
+            }
+        };
         let matters = |rise: &Rise| {
             let part = self.added(rise) / self.request_seconds(rise);
             SIZES_MIN.iter().any(|&(factor, least)| rise.factor >= factor && part >= least)
                 && rise::has_baseline(self.baseline(rise), self.added(rise))
         };
-        let rises = rise::rises(&sizes, peers, self.visits.complete_until, true, matters);
+        let rises =
+            rise::rises(&ratios, describe, peers, self.visits.complete_until, true, matters);
         rises.iter().filter_map(|rise| self.finding(sample, rise)).collect()
     }
 

@@ -6,8 +6,9 @@ use super::{Detail, Finding, hits_per_second, named, origin};
 use crate::{
     chart,
     labels::Label,
-    rise::{self, LARGE_FACTOR, Rise, Size},
+    rise::{self, LARGE_FACTOR, Rise},
     sample::Sample,
+    scan::Cell,
     series::Series,
     statistics::{heaviest, median, quantile, usual},
     text::{duration, operation_condition, percent},
@@ -19,6 +20,16 @@ pub(crate) const WAIT_NOISE_SECONDS: f64 = 0.25;
 
 /// A late message counts half as much as a failed request.
 const SEVERITY: f64 = 0.5;
+
+/// The wait of one message.
+struct Size {
+    /// The Unix second at which its consumer has started.
+    time: f64,
+    /// The wait divided by the usual wait.
+    ratio: f64,
+    /// The seconds that it has spent in its queue.
+    waited: f64,
+}
 
 /// A topic and the number of one of its partitions.
 type Partition<'a> = (Option<&'a str>, i64);
@@ -81,9 +92,7 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
         .map(|(&node, wait)| Size {
             time: nodes[node].start(),
             ratio: (wait + WAIT_NOISE_SECONDS) / usual,
-            seconds: nodes[node].seconds(),
             waited: *wait,
-            cause: None,
         })
         .collect();
     let partitions = messages.iter().map(|&((consumer, producer), _)| {
@@ -132,7 +141,13 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
             others: rise.others().map(|at| consumers[at]).collect(),
         })
     };
-    let rises = rise::rises(&sizes, series.peers, visits.complete_until, true, |rise| {
+    let ratios: Vec<f64> = sizes.iter().map(|size| size.ratio).collect();
+    let describe = |at: usize| Cell {
+        seconds: nodes[consumers[at]].seconds(),
+        waited: sizes[at].waited,
+        ..Cell::one(sizes[at].time, false)
+    };
+    let rises = rise::rises(&ratios, describe, series.peers, visits.complete_until, true, |rise| {
         rise.factor >= LARGE_FACTOR
     });
     rises.iter().filter_map(finding).collect()

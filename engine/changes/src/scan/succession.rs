@@ -18,11 +18,10 @@ impl Scan<'_> {
         if self.cells.iter().all(|cell| cell.cause.is_none()) {
             return false;
         }
-        let (mut periods, mut healthy) = (self.taken.clone(), self.rest.estimate());
-        // If faults fill much of a series, none of them stands out from the rest.
+        let healthy = self.healthy_share();
+        let mut periods = self.taken.clone();
         if periods.is_empty() {
             periods.push(0..self.cells.len());
-            healthy /= 8.0;
         }
         let mut pieces = Vec::new();
         for period in &periods {
@@ -43,6 +42,24 @@ impl Scan<'_> {
         is_divided
     }
 
+    /// Returns false only if a series without periods cannot be divided. It reads only the tallies.
+    pub(super) fn may_be_divided(&self) -> bool {
+        self.clear_pause(&(0..self.cells.len()), self.healthy_share()).is_some()
+    }
+
+    /// Returns the share of hits without a fault.
+    fn healthy_share(&self) -> f64 {
+        // If faults fill much of a series, none of them stands out from the rest.
+        if self.taken.is_empty() { self.rest.estimate() / 8.0 } else { self.rest.estimate() }
+    }
+
+    /// Returns the stretch of a run that best fits the share `healthy`, if it is no accident.
+    fn clear_pause(&self, run: &Range<usize>, healthy: f64) -> Option<Range<usize>> {
+        let inside = self.tally(run);
+        let (score, pause, _) = likeliest_in(self.cells, run.clone(), inside.estimate(), healthy);
+        (score >= (ODDS * inside.hits).ln()).then_some(pause)
+    }
+
     /// Returns the runs of hits between the healthy stretches of a period, in order. Consecutive runs
     /// with the same causes are one fault. `healthy` is the share of hits without a fault.
     fn faults_in(&self, period: &Range<usize>, healthy: f64) -> Vec<Range<usize>> {
@@ -53,10 +70,8 @@ impl Scan<'_> {
             if inside.hits < HITS_MIN || inside.estimate() <= healthy {
                 continue;
             }
-            let (score, pause, _) =
-                likeliest_in(self.cells, run.clone(), inside.estimate(), healthy);
             if pauses < PAUSES_MAX
-                && score >= (ODDS * inside.hits).ln()
+                && let Some(pause) = self.clear_pause(&run, healthy)
                 && self.cells[pause.end - 1].time - self.cells[pause.start].time >= TOGETHER_SECONDS
             {
                 pauses += 1;
