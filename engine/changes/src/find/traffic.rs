@@ -3,10 +3,7 @@
 //! Only the time from the first to the last span of any service is searched. Before and after it, a
 //! silent system cannot be told from a recording that has ended, or from the future.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::{collections::BTreeMap, ops::Range};
 
 use hashbrown::HashSet;
 
@@ -53,15 +50,21 @@ struct Rates<'a> {
 
 pub(super) fn find(visits: &Visits<'_>, sample: &Sample) -> Vec<Finding> {
     let counted = if sample.share < 1.0 { of_counts(visits, sample) } else { Vec::new() };
+    let mut called: HashSet<&str> = HashSet::new();
+    for (&caller, callees) in &visits.callees {
+        called.extend(callees.iter().copied().filter(|&callee| callee != caller));
+    }
     let mut findings = Vec::new();
     for rates in of_overview(visits, sample) {
         // A service may be missing from a sample, and yet send a little.
         let sends = |period: &Period| {
             counted.iter().any(|exact| exact.service == rates.service && exact.sends_in(period))
         };
-        findings.extend(rates.finding(visits).filter(|it| it.after > 0.0 || !sends(&it.period)));
+        findings.extend(
+            rates.finding(visits, &called).filter(|it| it.after > 0.0 || !sends(&it.period)),
+        );
     }
-    findings.extend(counted.iter().filter_map(|rates| rates.finding(visits)));
+    findings.extend(counted.iter().filter_map(|rates| rates.finding(visits, &called)));
     findings
 }
 
@@ -155,14 +158,11 @@ impl Rates<'_> {
         self.counts.iter().enumerate().any(|(at, &count)| count > 0.0 && is_within(at))
     }
 
-    fn finding(&self, visits: &Visits<'_>) -> Option<Finding> {
+    /// `called` are the services that another one calls.
+    fn finding(&self, visits: &Visits<'_>, called: &HashSet<&str>) -> Option<Finding> {
         // A service that is new has no earlier rate.
         let first = self.counts.iter().position(|&count| count > 0.0)?;
-        let calls_it = |(caller, callees): (&&str, &BTreeSet<&str>)| {
-            *caller != self.service && callees.contains(self.service)
-        };
-        let factor =
-            if visits.callees.iter().any(calls_it) { INNER_FACTOR_MIN } else { FACTOR_MIN };
+        let factor = if called.contains(self.service) { INNER_FACTOR_MIN } else { FACTOR_MIN };
         let scored = |steps: Range<usize>| {
             let score = self.score(first, &steps);
             (score >= score_min(self.peers)).then_some((steps, score))
@@ -262,39 +262,47 @@ impl Rates<'_> {
         let len = self.counts.len();
         let mut sums = vec![0.0_f64];
         self.counts.iter().for_each(|count| sums.push(sums[sums.len() - 1] + count));
-        let mean = sums[len] / (len - first) as f64;
+        let all = sums[len];
+        let mean = all / (len - first) as f64;
         let fit = |steps: &Range<usize>| {
             let (inside, expected) =
                 (sums[steps.end] - sums[steps.start], mean * steps.len() as f64);
-            surprise(inside, expected) + surprise(sums[len] - inside, sums[len] - expected)
+            surprise(inside, expected) + surprise(all - inside, all - expected)
                 - self.choices(steps)
         };
         // A score is at most the fit, and the fit is at most Pearson's chi-square, which needs no
         // logarithm. It rules out nearly all of the thousands of periods of a steady service.
         let least_ongoing = score_min(self.peers) - SCORE_ERROR_MAX;
         let least_ended = least_ongoing + self.choices(&(first..first));
-        let may_count = |steps: &Range<usize>| {
-            let expected = mean * steps.len() as f64;
-            let excess = sums[steps.end] - sums[steps.start] - expected;
-            let least = if steps.end < len { least_ended } else { least_ongoing };
-            excess * excess * sums[len] >= least * expected * (sums[len] - expected)
-        };
+        let mut periods: Vec<Range<usize>> = Vec::new();
+        for length in 1..=len - first {
+            let expected = mean * length as f64;
+            let [ended, ongoing] =
+                [least_ended, least_ongoing].map(|least| least * expected * (all - expected));
+            let ends = sums[first..].iter().zip(&sums[first + length..]);
+            for (start, (from, to)) in (first..).zip(ends) {
+                let steps = start..start + length;
+                let excess = to - from - expected;
+                let least = if steps.end < len { ended } else { ongoing };
+                if excess * excess * all >= least && self.counts_as_change(first, &steps) {
+                    periods.push(steps);
+                }
+            }
+        }
         let differ = |a: f64, b: f64, factor: f64| a.max(b) >= factor * a.min(b);
         let is_large = |steps: &Range<usize>| {
             let inside = sums[steps.end] - sums[steps.start];
-            let (outside, inside) = self.means_of(first, steps, inside, sums[len]);
+            let (outside, inside) = self.means_of(first, steps, inside, all);
             inside > 0.0 && differ(outside, inside, factor)
         };
-        let periods = (first..len).flat_map(|start| (start + 1..=len).map(move |end| start..end));
-        let periods: Vec<Range<usize>> = periods
-            .filter(|steps| may_count(steps) && self.counts_as_change(first, steps))
-            .collect();
         // A busy service has many periods that differ a little, and their fits need not be computed.
         if !periods.iter().any(is_large) {
             return None;
         }
-        let (_, steps) = (periods.into_iter().map(|steps| (fit(&steps), steps)))
-            .max_by(|a, b| a.0.total_cmp(&b.0))?;
+        let (_, steps) =
+            (periods.into_iter().map(|steps| (fit(&steps), steps))).max_by(|a, b| {
+                a.0.total_cmp(&b.0).then((a.1.start, a.1.end).cmp(&(b.1.start, b.1.end)))
+            })?;
 
         let near = STEPS_BEFORE_MIN.min(steps.len());
         let (from, at, to) =
