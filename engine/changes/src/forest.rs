@@ -17,6 +17,8 @@ pub(crate) struct Forest<'a> {
     pub(crate) spans: &'a Spans,
     /// Each span comes right before its descendants.
     pub(crate) nodes: Vec<Node<'a>>,
+    /// Per span: the [`address`](Row::address) of its row. Several passes read it for every span.
+    pub(crate) addresses: Vec<Option<u32>>,
     /// In the order of [`trace_rank`], so that the first traces of any set are a fair sample of it.
     pub(crate) traces: Vec<Trace>,
     /// Service and name, in the order of the alphabet.
@@ -37,6 +39,7 @@ pub(crate) struct Node<'a> {
     pub(crate) row: &'a Row,
     pub(crate) kind: Kind,
     pub(crate) failed: bool,
+    has_links: bool,
     pub(crate) start_unix_nano: u64,
     pub(crate) duration_nanos: u64,
     pub(crate) trace: usize,
@@ -115,6 +118,7 @@ impl<'a> Forest<'a> {
         let mut forest = Self {
             spans,
             nodes: Vec::with_capacity(spans.rows.len()),
+            addresses: Vec::with_capacity(spans.rows.len()),
             traces: Vec::new(),
             operations: pairs.iter().map(texts).collect(),
             services,
@@ -169,10 +173,13 @@ impl<'a> Forest<'a> {
             let entry = local.map_or(node, |parent| parent.entry);
             self.places[operation][usize::from(entry == node)] += 1;
             let trace = self.traces.len();
+            let has_links = !self.spans.links_of(row).is_empty();
+            self.addresses.push(row.address);
             self.nodes.push(Node {
                 row,
                 kind: row.kind,
                 failed: row.failed,
+                has_links,
                 start_unix_nano: row.start_unix_nano,
                 duration_nanos: row.duration_nanos,
                 trace,
@@ -250,6 +257,17 @@ impl<'a> Forest<'a> {
 
     pub(crate) fn service(&self, node: usize) -> &'a str {
         self.operations[self.nodes[node].operation].0
+    }
+
+    /// Returns the place of a span's service in `services`.
+    pub(crate) fn service_number(&self, node: usize) -> usize {
+        self.service_numbers[self.nodes[node].operation]
+    }
+
+    /// Returns the spans to which a span links.
+    pub(crate) fn links(&self, node: usize) -> &'a [(TraceId, SpanId)] {
+        let span = &self.nodes[node];
+        if span.has_links { self.spans.links_of(span.row) } else { &[] }
     }
 
     /// Sorts spans by their start. Those that start together keep their order.

@@ -65,10 +65,10 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
     }
 
     // A root counts by what its operation usually does, because a failed call reaches no server.
-    let sort = |root: usize| (nodes[root].operation, nodes[root].row.address);
+    let sort = |root: usize| (nodes[root].operation, forest.addresses[root]);
     // A root may only receive a message, and leave the link to the span that processes it.
     let linking = |root: usize| {
-        let is_bare = forest.spans.links_of(nodes[root].row).is_empty();
+        let is_bare = forest.links(root).is_empty();
         let child = forest.children(root).next();
         child.filter(|&it| is_bare && nodes[it].kind == Kind::Consumer).unwrap_or(root)
     };
@@ -76,12 +76,12 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
     for (at, node) in nodes.iter().enumerate().filter(|it| !probes[it.1.trace]) {
         let root = forest.traces[node.trace].nodes.start;
         if matches!(node.kind, Kind::Server | Kind::Consumer) {
-            servers.insert(node.row.service);
+            servers.insert(forest.service_number(at));
         }
         if at != root && forest.is_entry(at) && node.parent.is_some() {
             senders.insert(sort(root));
         }
-        let mut links = forest.spans.links_of(node.row).iter();
+        let mut links = forest.links(at).iter();
         if at == linking(root) && links.any(|link| forest.find_trace(&link.0).is_some()) {
             linked.insert(nodes[root].operation);
         }
@@ -90,7 +90,7 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
     let kind = |(trace, is_probe): (&Trace, bool)| {
         let root = trace.nodes.start;
         let (row, operation) = (nodes[root].row, nodes[root].operation);
-        let has_links = !forest.spans.links_of(nodes[linking(root)].row).is_empty();
+        let has_links = !forest.links(linking(root)).is_empty();
         let is_alone = trace.nodes.len() == 1 && !has_links && row.parent_id == [0; 8];
         match row.kind {
             _ if forest.is_orphan(root) => TraceKind::Incomplete,
@@ -101,9 +101,11 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
             _ if polls[operation] && is_alone => TraceKind::Poll,
             Kind::Consumer => TraceKind::Request,
             _ if servers.is_empty() || senders.contains(&sort(root)) => TraceKind::Request,
-            Kind::Client if servers.contains(&row.service) => TraceKind::Poll,
+            Kind::Client if servers.contains(&forest.service_number(root)) => TraceKind::Poll,
             Kind::Client => TraceKind::Job,
-            _ if polls[operation] || servers.contains(&row.service) => TraceKind::Job,
+            _ if polls[operation] || servers.contains(&forest.service_number(root)) => {
+                TraceKind::Job
+            }
             // Manual instrumentation often leaves its requests with the default kind.
             _ => TraceKind::Request,
         }

@@ -124,9 +124,8 @@ pub(crate) fn find<'a>(visits: &Visits<'a>) -> Vec<Option<Target<'a>>> {
     };
     let mut seen = HashSet::new();
     for (node, target) in targets.iter().enumerate() {
-        let row = forest.nodes[node].row;
         if let Some(target) = target.filter(|it| it.class != Class::Callee)
-            && seen.insert((row.service, row.address, target.class))
+            && seen.insert((forest.service_number(node), forest.addresses[node], target.class))
         {
             known.calls.entry(forest.service(node)).or_default().entry(target).or_insert(node);
             known.by_name.entry(target.name).or_insert(target);
@@ -153,9 +152,9 @@ fn services_by_address<'a>(visits: &Visits<'a>) -> HashMap<&'a str, &'a str> {
         if span.kind == Kind::Client
             && child.map_or(!span.failed, |it| forest.nodes[it].kind == Kind::Server)
             && visits.roles[node] != Role::Unanswered
-            && let Some(address) = span.row.address
+            && let Some(address) = forest.addresses[node]
         {
-            let service = child.map(|it| forest.service_numbers[forest.nodes[it].operation]);
+            let service = child.map(|it| forest.service_number(it));
             answers.entry(address).or_default().push(service);
         }
     }

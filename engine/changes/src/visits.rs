@@ -22,7 +22,6 @@ use crate::{
     sample::{Purpose, Sample},
     scan::Cause,
     skew::Clocks,
-    spans::Row,
     statistics::{earliest, heaviest, usual},
     targets::{self, Target},
     wording,
@@ -316,7 +315,7 @@ impl<'a> Visits<'a> {
                 places.entry((self.place(node), self.callee(node))).or_default().push(node);
             }
         }
-        let address = |node: usize| forest.nodes[node].row.address;
+        let address = |node: usize| forest.addresses[node];
         for mut nodes in places.into_values() {
             forest.sort_by_start(&mut nodes);
             self.set_usual(&nodes);
@@ -451,7 +450,7 @@ impl<'a> Visits<'a> {
     }
 
     pub(crate) fn address(&self, node: usize) -> Option<&'a str> {
-        self.forest.nodes[node].row.address.map(|it| self.forest.spans.text(it))
+        self.forest.addresses[node].map(|it| self.forest.spans.text(it))
     }
 
     /// Returns the database or external host on which a span waits.
@@ -475,9 +474,8 @@ impl<'a> Visits<'a> {
     }
 
     pub(crate) fn cause(&self, node: usize) -> Cause {
-        let span = &self.forest.nodes[node];
         match self.roles[node] {
-            Role::Work => Cause::Step(self.step(node), span.row.address),
+            Role::Work => Cause::Step(self.step(node), self.forest.addresses[node]),
             Role::Client | Role::Unanswered => Cause::Gap,
         }
     }
@@ -505,19 +503,16 @@ fn may_be_client(forest: &Forest<'_>, node: usize) -> bool {
 /// Returns whether a span is a detail of its parent's call, such as a DNS lookup or a TLS handshake.
 fn is_step_of_call(forest: &Forest<'_>, node: usize) -> bool {
     let span = &forest.nodes[node];
-    let is_call = |row: &Row| row.kind == Kind::Client && row.address.is_some();
+    let is_call =
+        |it: usize| forest.nodes[it].kind == Kind::Client && forest.addresses[it].is_some();
     // A handshake may contain the connection, and that the lookup.
     let mut above = std::iter::successors(span.parent, |&it| forest.nodes[it].parent).take(3);
     if forest.is_entry(node) {
         false
     } else if nesting::is_transport(forest, node) {
-        above
-            .find(|&it| !nesting::is_transport(forest, it))
-            .is_some_and(|it| is_call(forest.nodes[it].row))
+        above.find(|&it| !nesting::is_transport(forest, it)).is_some_and(is_call)
     } else {
-        span.kind == Kind::Internal
-            && span.end == node + 1
-            && above.next().is_some_and(|it| is_call(forest.nodes[it].row))
+        span.kind == Kind::Internal && span.end == node + 1 && above.next().is_some_and(is_call)
     }
 }
 
@@ -566,7 +561,7 @@ struct LinkEnds<'a> {
 
 impl<'a> LinkEnds<'a> {
     fn new(forest: &'a Forest<'a>) -> Self {
-        let links = forest.nodes.iter().flat_map(|node| forest.spans.links_of(node.row));
+        let links = (0..forest.nodes.len()).flat_map(|node| forest.links(node));
         let linked: HashSet<_> = links.map(|(trace, _)| trace).collect();
         let nodes = (linked.into_iter().filter_map(|id| forest.find_trace(id)))
             .flat_map(|trace| trace.nodes.clone())
@@ -582,7 +577,7 @@ impl<'a> LinkEnds<'a> {
         let parent = consumer.parent.filter(|&parent| {
             consumer.kind == Kind::Consumer || nodes[parent].kind == Kind::Producer
         });
-        let linked = self.forest.spans.links_of(consumer.row).iter();
+        let linked = self.forest.links(entry).iter();
         let producer = (linked.filter_map(|link| self.nodes.get(link).copied()).chain(parent))
             .min_by_key(|&producer| (nodes[producer].end_unix_nano(), producer))?;
         let wait = consumer.start_unix_nano.saturating_sub(nodes[producer].end_unix_nano());

@@ -64,7 +64,7 @@ pub(super) fn find(visits: &Visits<'_>, sample: &Sample, series: &Series<'_>) ->
     // A service that is short of CPU is also late to send its calls and to read their answers.
     let service = visits.service(series.traces[0][0]);
     let calls = own_spans(visits, &served).filter(|&it| visits.roles[it] == Role::Client);
-    let callees = calls.map(|call| visits.forest.nodes[call + 1].row.service);
+    let callees = calls.map(|call| visits.forest.service_number(call + 1));
     if visits.callees.contains_key(service) && has_several(callees) {
         findings.extend(outbound.findings(sample, series.peers));
     }

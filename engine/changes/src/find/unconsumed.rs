@@ -60,8 +60,8 @@ fn queues(visits: &Visits<'_>, sample: &Sample) -> Vec<Vec<Message>> {
     let (forest, nodes) = (visits.forest, &visits.forest.nodes);
     let mut linking: HashMap<(TraceId, SpanId), Vec<usize>> = HashMap::new();
     // A sample usually lacks the trace of a linked consumer.
-    for (node, span) in nodes.iter().enumerate().filter(|_| sample.share >= 1.0) {
-        for &link in forest.spans.links_of(span.row) {
+    for node in (0..nodes.len()).filter(|_| sample.share >= 1.0) {
+        for &link in forest.links(node) {
             linking.entry(link).or_default().push(node);
         }
     }
