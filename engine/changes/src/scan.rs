@@ -668,6 +668,7 @@ mod tests {
             _ => Some(Cause::Step(0, None)),
         });
         assert!(passes(&two_faults));
+        assert_eq!(episodes(&two_faults, rule).len(), 2);
     }
 
     #[test]
