@@ -11,6 +11,9 @@ const STEPS_MAX: usize = 1 << (Cell::BITS - OUTCOME_BITS);
 
 /// Pending spans are counted once there are this many, which bounds their memory.
 const PENDING_MAX: usize = 4096;
+/// The cells of other operations are merged once there are this many. A merge copies them, and no
+/// memory is reserved for the copies.
+const UNMERGED_MAX: usize = 32_768;
 /// For fewer spans, a counting sort spends most of its time on empty counters.
 const COUNTING_SORT_MIN: usize = 256;
 
@@ -61,6 +64,9 @@ impl Cells {
         let mut counted = Vec::new();
         for other in others {
             counted.extend(other.counted);
+            if counted.len() >= UNMERGED_MAX {
+                self.merge(std::mem::take(&mut counted));
+            }
             self.add_spans(other.pending);
         }
         self.merge(counted);
@@ -135,5 +141,20 @@ mod tests {
         whole.add_all(operations);
         whole.count_pending();
         assert_eq!(whole.counted(), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn operations_with_too_many_cells_for_one_merge_keep_their_counts() {
+        let operation = |_: usize| {
+            let mut cells = Cells::default();
+            (0..1000).for_each(|cell| cells.add(cell, 2));
+            cells
+        };
+        let operations = UNMERGED_MAX / 1000 + 5;
+        let mut whole = Cells::default();
+        whole.add_all((0..operations).map(operation));
+        let expected: Vec<(Cell, u64)> =
+            (0..1000).map(|cell| (cell, 2 * operations as u64)).collect();
+        assert_eq!(whole.counted(), expected);
     }
 }
