@@ -20,6 +20,12 @@ pub(crate) fn write_signed(out: &mut Vec<u8>, number: i64) {
     write_varint(out, (number << 1 ^ number >> 63) as u64);
 }
 
+/// Returns the number for which [`write_signed`] has written `stored`.
+#[inline]
+pub(crate) fn signed_of(stored: u64) -> i64 {
+    (stored >> 1) as i64 ^ -((stored & 1) as i64)
+}
+
 /// Appends the length of `bytes`, and then `bytes`.
 pub(crate) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     write_varint(out, bytes.len() as u64);
@@ -40,8 +46,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(crate) fn signed(&mut self) -> Result<i64> {
-        let number: u64 = self.number()?;
-        Ok((number >> 1) as i64 ^ -((number & 1) as i64))
+        self.number().map(signed_of)
     }
 
     #[inline]

@@ -122,12 +122,14 @@ impl ServiceColumns {
 
     /// Returns twice the second of each row, plus 1 if the span starts exactly at its end.
     pub(super) fn seconds(&self) -> Result<Vec<u64>> {
-        let mut seconds = Seconds::new(self.reader(SECONDS)?);
-        (0..self.rows).map(|row| seconds.at(row)).collect()
+        let mut seconds = vec![0; self.rows];
+        Seconds::new(self.reader(SECONDS)?).read(0, &mut seconds)?;
+        Ok(seconds)
     }
 
     pub(super) fn positions(&self) -> Result<Vec<u64>> {
-        let mut positions = Positions::new(self.reader(POSITIONS)?, &self.shape_rows);
-        (0..self.rows).map(|row| positions.at(row)).collect()
+        let mut positions = vec![0; self.rows];
+        Positions::new(self.reader(POSITIONS)?, &self.shape_rows).read(0, &mut positions)?;
+        Ok(positions)
     }
 }

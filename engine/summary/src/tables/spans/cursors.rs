@@ -1,11 +1,13 @@
-//! Reads columns of varints at ascending rows. The rows in between are skipped eight bytes at a time, so
-//! a selective query pays little for them. All errors are `Data`.
+//! Reads columns of varints in ascending ranges of rows. The rows in between are skipped eight bytes at a
+//! time, so a selective query pays little for them. All errors are `Data`.
+
+use std::hint::select_unpredictable;
 
 use skein_base::error::Result;
 
 use super::page::INLINE;
 use crate::{
-    bytes::{Reader, corrupt},
+    bytes::{Reader, corrupt, signed_of},
     stored_value::read_value,
 };
 
@@ -34,6 +36,26 @@ pub(super) fn skip_numbers(from: &mut Reader<'_>, mut count: usize) -> Result<()
         (from.0, count) = (&from.0[8..], count - (ended >> 56) as usize);
     }
     (0..count).try_for_each(|_| from.number::<u64>().map(drop))
+}
+
+/// Fills `out` with the next varints. Their lengths are random, so no branch depends on them.
+#[inline]
+fn read_numbers(from: &mut Reader<'_>, out: &mut [u64]) -> Result<()> {
+    let mut bytes = from.0.iter();
+    let mut filled = 0_usize;
+    let mut number = 0_u64;
+    let mut shift = 0_u32;
+    while let Some(entry) = out.get_mut(filled) {
+        let Some(&byte) = bytes.next() else { return Err(corrupt()) };
+        number |= u64::from(byte & 0x7f).wrapping_shl(shift);
+        *entry = number;
+        let is_last = byte < 0x80;
+        filled += usize::from(is_last);
+        number = select_unpredictable(is_last, 0, number);
+        shift = select_unpredictable(is_last, 0, shift.wrapping_add(7));
+    }
+    from.0 = bytes.as_slice();
+    Ok(())
 }
 
 /// Skips codes, with their inline values.
@@ -72,14 +94,22 @@ impl<'a> Seconds<'a> {
         Self { from, next_row: 0, last: 0 }
     }
 
-    /// Returns twice the second of a row, plus 1 if the span starts exactly at its end.
+    /// Fills `out` for the rows from `first` on. A row's entry is twice its second, plus 1 if the span
+    /// starts exactly at the end of this second.
     #[inline]
-    pub(super) fn at(&mut self, row: usize) -> Result<u64> {
-        if row > self.next_row {
-            self.skip(row - self.next_row)?;
+    pub(super) fn read(&mut self, first: usize, out: &mut [u64]) -> Result<()> {
+        if first > self.next_row {
+            self.skip(first - self.next_row)?;
         }
-        (self.next_row, self.last) = (row + 1, self.last.wrapping_add_signed(self.from.signed()?));
-        Ok(self.last)
+        self.next_row = first + out.len();
+        read_numbers(&mut self.from, out)?;
+        let mut last = self.last;
+        for entry in out {
+            last = last.wrapping_add_signed(signed_of(*entry));
+            *entry = last;
+        }
+        self.last = last;
+        Ok(())
     }
 
     fn skip(&mut self, mut count: usize) -> Result<()> {
@@ -119,19 +149,49 @@ impl<'a> Positions<'a> {
         Self { from, later_shapes: shape_rows.iter(), shape_end: 0, next_row: 0, last: 0 }
     }
 
+    /// Fills `out` with the positions of the rows from `first` on.
     #[inline]
-    pub(super) fn at(&mut self, row: usize) -> Result<u64> {
-        let mut first = self.next_row;
-        while row >= self.shape_end {
-            (first, self.last) = (self.shape_end, 0);
-            self.shape_end += *self.later_shapes.next().ok_or_else(corrupt)? as usize;
+    pub(super) fn read(&mut self, first: usize, out: &mut [u64]) -> Result<()> {
+        self.skip_to(first)?;
+        read_numbers(&mut self.from, out)?;
+        let mut rest = out;
+        while !rest.is_empty() {
+            self.enter_shape_of(self.next_row)?;
+            let count = rest.len().min(self.shape_end - self.next_row);
+            let (own, later) = rest.split_at_mut(count);
+            let mut last = self.last;
+            for entry in own {
+                last = last.saturating_add(*entry);
+                *entry = last;
+            }
+            self.last = last;
+            self.next_row += count;
+            rest = later;
         }
+        Ok(())
+    }
+
+    #[inline]
+    fn skip_to(&mut self, row: usize) -> Result<()> {
+        let first = self.enter_shape_of(row)?;
         skip_numbers(&mut self.from, first - self.next_row)?;
-        self.next_row = row + 1;
-        for _ in first..self.next_row {
+        for _ in first..row {
             self.last = self.last.saturating_add(self.from.number()?);
         }
-        Ok(self.last)
+        self.next_row = row;
+        Ok(())
+    }
+
+    /// Returns the first unread row of the shape that has `row`.
+    #[inline]
+    fn enter_shape_of(&mut self, row: usize) -> Result<usize> {
+        let mut first = self.next_row;
+        while row >= self.shape_end {
+            first = self.shape_end;
+            self.last = 0;
+            self.shape_end += *self.later_shapes.next().ok_or_else(corrupt)? as usize;
+        }
+        Ok(first)
     }
 }
 
@@ -155,13 +215,34 @@ mod tests {
             position = if row.is_multiple_of(20) { number } else { position + number };
             expected.push((second, position));
         }
-        for step in [1, 3, 9, 111] {
+        for (step, length) in
+            [(1, 1), (3, 1), (9, 4), (20, 20), (111, 1), (111, 70), (1_000, 1_000)]
+        {
             let mut seconds = Seconds::new(Reader(&bytes[0]));
             let mut positions = Positions::new(Reader(&bytes[1]), &shapes);
-            for (row, expected) in expected.iter().enumerate().step_by(step) {
-                assert_eq!((seconds.at(row)?, positions.at(row)?), *expected);
+            for first in (0..=expected.len() - length).step_by(step) {
+                let mut own_seconds = vec![0; length];
+                let mut own_positions = vec![0; length];
+                seconds.read(first, &mut own_seconds)?;
+                positions.read(first, &mut own_positions)?;
+                let found: Vec<(u64, u64)> = own_seconds.into_iter().zip(own_positions).collect();
+                assert_eq!(found, &expected[first..first + length]);
             }
         }
+        Ok(())
+    }
+
+    #[test]
+    fn numbers_of_any_length_are_read_and_a_cut_one_is_corrupt() -> Result<()> {
+        let numbers: Vec<u64> = (0..64).rev().map(|shift| u64::MAX >> shift).collect();
+        let mut bytes = Vec::new();
+        for &number in &numbers {
+            write_varint(&mut bytes, number);
+        }
+        let mut found = vec![0; numbers.len()];
+        read_numbers(&mut Reader(&bytes), &mut found)?;
+        assert_eq!(found, numbers);
+        assert!(read_numbers(&mut Reader(&bytes[..bytes.len() - 1]), &mut found).is_err());
         Ok(())
     }
 }

@@ -66,20 +66,33 @@ impl<'a> Durations<'a> {
     /// Returns 0 for a span without a duration.
     #[inline]
     pub(super) fn at(&mut self, row: usize) -> Result<u64> {
-        let (skipped, class) = (&self.classes[self.next_row..row], self.classes[row]);
-        self.next_row = row + 1;
+        let mut nanos = [0];
+        self.read(row, &mut nanos)?;
+        Ok(nanos[0])
+    }
+
+    /// Fills `out` with what [`at`](Self::at) returns for the rows from `first` on.
+    #[inline]
+    pub(super) fn read(&mut self, first: usize, out: &mut [u64]) -> Result<()> {
         let widths = self.widths;
-        let (shortest, bits) = widths[usize::from(class)];
-        let first =
+        let bytes = self.from.0;
+        let skipped = &self.classes[self.next_row..first];
+        let mut bit =
             skipped.iter().fold(self.next_bit, |at, &it| at + widths[usize::from(it)].1 as usize);
-        self.next_bit = first + bits as usize;
-        let bytes = self.from.0.get(first / 8..self.next_bit.div_ceil(8)).ok_or_else(corrupt)?;
-        let word = match self.from.0[first / 8..].first_chunk() {
-            Some(word) => u128::from_le_bytes(*word),
-            None => bytes.iter().rfold(0_u128, |word, &byte| (word << 8) | u128::from(byte)),
-        };
-        let excess = (word >> (first % 8)) as u64 & ((1_u64 << bits) - 1);
-        Ok((shortest + excess).saturating_mul(self.unit_nanos))
+        self.next_row = first + out.len();
+        for (nanos, &class) in out.iter_mut().zip(&self.classes[first..self.next_row]) {
+            let (shortest, bits) = widths[usize::from(class)];
+            let rest = bytes.get(bit / 8..).unwrap_or_default();
+            let word = match rest.first_chunk() {
+                Some(word) => u128::from_le_bytes(*word),
+                None => rest.iter().rfold(0_u128, |word, &byte| (word << 8) | u128::from(byte)),
+            };
+            let excess = (word >> (bit % 8)) as u64 & ((1_u64 << bits) - 1);
+            *nanos = (shortest + excess).saturating_mul(self.unit_nanos);
+            bit += bits as usize;
+        }
+        self.next_bit = bit;
+        if bit.div_ceil(8) > bytes.len() { Err(corrupt()) } else { Ok(()) }
     }
 }
 
@@ -104,6 +117,12 @@ mod tests {
                     assert_eq!(column.at(row)?, nanos.max(0) as u64);
                 }
             }
+            let mut found = vec![0_u64; 900];
+            Durations::new(Reader(&bytes), &classes)?.read(100, &mut found)?;
+            let expected: Vec<u64> = durations[100..].iter().map(|&it| it.max(0) as u64).collect();
+            assert_eq!(found, expected);
+            let cut = Reader(&bytes[..bytes.len() - 1]);
+            assert!(Durations::new(cut, &classes)?.read(100, &mut found).is_err());
         }
         Ok(())
     }

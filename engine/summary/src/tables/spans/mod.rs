@@ -30,6 +30,7 @@
 //! | `cursors`, `durations` | read columns at ascending rows |
 //! | `keys`, `grouping` | group rows by one dimension after another, and drop those that cannot match |
 //! | `wanted` | applies deletion vectors and time ranges to rows |
+//! | `totals` | adds up spans by key, duration class and time slot |
 //! | `projection` | turns a page into the rows that an aggregated table would have |
 //! | `tags` | finds filtered tag names and values |
 //! | `attributes` | lists the span attributes and times of some rows, for `compare()` |
@@ -52,6 +53,7 @@ mod service;
 mod tags;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod wanted;
 
 use twox_hash::XxHash64;

@@ -1,5 +1,8 @@
 //! Turns the columns of a page into a chunk whose keys have only the dimensions of one query. From
 //! there on, the span table is read like an aggregated one.
+//!
+//! For each service, the dimensions first choose runs of rows. Then each further column is decoded for
+//! all these rows at once, into a buffer that has one entry per chosen row.
 
 use skein_base::{error::Result, stop};
 use skein_catalog::ranges::Ranges;
@@ -11,57 +14,20 @@ use super::{
     grouping::{Grouping, Run},
     keys::KeyTree,
     selection::ChosenService,
+    totals::{NOT_COUNTED, Totals},
     wanted::RowTester,
 };
 use crate::tables::{
     StoredChunk,
-    chunk::{ProjectedRows, Row},
+    chunk::{Exemplar, ProjectedRows},
     layout::DURATION,
     precision::Precision,
-    spreads::Spreads,
 };
-
-/// The entries of the cache of output rows, by key, duration class and time slot. A miss adds a row.
-const RECENT_ROWS: usize = 1 << 12;
-const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The rows of a page that count.
 pub(super) enum Counted<'a> {
     StartingIn(&'a Ranges),
     ByPosition(RowTester<'a>),
-}
-
-/// Tests ascending rows of a service.
-enum CountedRows<'a> {
-    StartingIn(Seconds<'a>, &'a Ranges),
-    ByPosition(Seconds<'a>, Positions<'a>, &'a RowTester<'a>),
-}
-
-impl<'a> CountedRows<'a> {
-    fn new(counted: &'a Counted<'a>, service: &'a ServiceColumns) -> Result<Self> {
-        let seconds = Seconds::new(service.reader(SECONDS)?);
-        Ok(match counted {
-            Counted::StartingIn(wanted) => Self::StartingIn(seconds, wanted),
-            Counted::ByPosition(tester) => {
-                let positions = Positions::new(service.reader(POSITIONS)?, &service.shape_rows);
-                Self::ByPosition(seconds, positions, tester)
-            }
-        })
-    }
-
-    /// If a row counts, returns the result of [`Seconds::at`].
-    #[inline]
-    fn start_of(&mut self, row: usize) -> Result<Option<u64>> {
-        Ok(match self {
-            Self::StartingIn(seconds, wanted) => {
-                Some(seconds.at(row)?).filter(|it| wanted.contains(it >> 1))
-            }
-            Self::ByPosition(seconds, positions, tester) => {
-                let start = seconds.at(row)?;
-                tester.has(positions.at(row)?, start >> 1).then_some(start)
-            }
-        })
-    }
 }
 
 /// Collects the matching spans of a page.
@@ -70,8 +36,13 @@ pub(super) struct Projection<'a> {
     counted: Counted<'a>,
     duration_precision: Precision,
     tree: KeyTree<'a>,
-    out: ProjectedRows,
-    recent: Vec<usize>,
+    totals: Totals,
+    exemplars: Vec<Exemplar>,
+    /// For each chosen row of the current service, the entry of [`Seconds::read`] or [`NOT_COUNTED`].
+    starts: Vec<u64>,
+    /// These buffers stay empty if the query does not need their column.
+    positions: Vec<u64>,
+    durations: Vec<u64>,
 }
 
 impl<'a> Projection<'a> {
@@ -81,11 +52,11 @@ impl<'a> Projection<'a> {
             counted,
             duration_precision: query.filter.precision_of(DURATION),
             tree: KeyTree::new(query),
-            out: ProjectedRows {
-                spreads: Spreads::new(query.parts.spreads),
-                ..ProjectedRows::default()
-            },
-            recent: vec![0; RECENT_ROWS],
+            totals: Totals::new(query),
+            exemplars: Vec::new(),
+            starts: Vec::new(),
+            positions: Vec::new(),
+            durations: Vec::new(),
         }
     }
 
@@ -112,68 +83,97 @@ impl<'a> Projection<'a> {
                 return Ok(());
             }
         }
+        self.read_starts(service, &runs)?;
         self.add_rows(service, &runs)?;
         if self.query.parts.exemplars {
-            let mut counted = CountedRows::new(&self.counted, service)?;
-            self.out.exemplars.extend(service.exemplars_where(|row| {
-                let run = runs.get(runs.partition_point(|it| it.rows().end <= row));
-                let Some(run) = run.filter(|it| it.rows().contains(&row)) else { return Ok(None) };
-                Ok(counted.start_of(row)?.map(|start| (run.node, start)))
-            })?);
+            self.add_exemplars(service, &runs)?;
+        }
+        Ok(())
+    }
+
+    fn read_starts(&mut self, service: &ServiceColumns, runs: &[Run]) -> Result<()> {
+        let mut seconds = Seconds::new(service.reader(SECONDS)?);
+        read_runs(runs, &mut self.starts, |first, out| seconds.read(first, out))?;
+        match &self.counted {
+            Counted::StartingIn(wanted) => {
+                for start in &mut self.starts {
+                    if !wanted.contains(*start >> 1) {
+                        *start = NOT_COUNTED;
+                    }
+                }
+            }
+            Counted::ByPosition(tester) => {
+                let mut positions = Positions::new(service.reader(POSITIONS)?, &service.shape_rows);
+                read_runs(runs, &mut self.positions, |first, out| positions.read(first, out))?;
+                for (start, &position) in self.starts.iter_mut().zip(&self.positions) {
+                    if !tester.has(position, *start >> 1) {
+                        *start = NOT_COUNTED;
+                    }
+                }
+            }
         }
         Ok(())
     }
 
     fn add_rows(&mut self, service: &ServiceColumns, runs: &[Run]) -> Result<()> {
         let classes = self.query.has_classes.then(|| service.classes()).transpose()?;
-        let mut durations = self.query.parts.durations.then(|| service.durations()).transpose()?;
-        let mut counted = CountedRows::new(&self.counted, service)?;
-        let (length, mut slot) = (self.query.slot_seconds, 0..0);
-        for (row, key) in runs.iter().flat_map(|run| run.rows().map(move |row| (row, run.node))) {
-            let Some(start) = counted.start_of(row)? else { continue };
-            let second = start >> 1;
-            if !slot.contains(&second) {
-                slot.start = second - second % length;
-                slot.end = slot.start + length;
-            }
-            let exact_offset =
-                if start & 1 == 1 && second + 1 == slot.end { length as u16 } else { 0 };
-            let (class, nanos) = (
-                classes.map_or(0, |it| it[row]),
-                durations.as_mut().map_or(Ok(0), |it| it.at(row))?,
-            );
-            let span = Row {
-                key,
-                class,
-                second: slot.start,
-                exact_offset,
-                count: 1,
-                min_nanos: nanos,
-                max_nanos: nanos,
-                sum_nanos: nanos.into(),
-                spread: 0,
-            };
-            let hash = ((u64::from(key) << 40) ^ (u64::from(class) << 32) ^ slot.start)
-                .wrapping_mul(HASH_FACTOR);
-            let recent = &mut self.recent[(hash >> (u64::BITS - RECENT_ROWS.ilog2())) as usize];
-            match self.out.rows.get_mut(*recent) {
-                Some(it)
-                    if (it.key, it.class, it.second, it.exact_offset)
-                        == (key, class, slot.start, exact_offset) =>
-                {
-                    self.out.spreads.add(it, &span, None)
-                }
-                _ => {
-                    *recent = self.out.rows.len();
-                    self.out.rows.push(span);
-                }
-            }
+        if self.query.parts.durations {
+            let mut durations = service.durations()?;
+            read_runs(runs, &mut self.durations, |first, out| durations.read(first, out))?;
         }
+        let mut first = 0;
+        for run in runs {
+            let end = first + run.rows().len();
+            let classes = classes.map(|it| &it[run.rows()]).unwrap_or_default();
+            let durations = self.durations.get(first..end).unwrap_or_default();
+            self.totals.add(run.node, &self.starts[first..end], classes, durations);
+            first = end;
+        }
+        Ok(())
+    }
+
+    fn add_exemplars(&mut self, service: &ServiceColumns, runs: &[Run]) -> Result<()> {
+        let mut later = runs.iter().peekable();
+        let mut earlier_rows = 0;
+        let exemplars = service.exemplars_where(|row| {
+            while let Some(run) = later.next_if(|it| it.rows().end <= row) {
+                earlier_rows += run.rows().len();
+            }
+            let Some(run) = later.peek().filter(|it| it.rows().contains(&row)) else {
+                return Ok(None);
+            };
+            let start = self.starts[earlier_rows + row - run.rows().start];
+            Ok((start != NOT_COUNTED).then_some((run.node, start)))
+        })?;
+        self.exemplars.extend(exemplars);
         Ok(())
     }
 
     pub(super) fn finish(self) -> StoredChunk {
         let (keys, columns) = self.tree.finish();
-        StoredChunk::projected(ProjectedRows { keys, columns, ..self.out })
+        let (rows, spreads) = self.totals.finish();
+        let exemplars = self.exemplars;
+        StoredChunk::projected(ProjectedRows { keys, columns, rows, spreads, exemplars })
     }
+}
+
+/// Gives `out` one entry for each row of `runs`. `read` gets the first of some consecutive rows, and fills
+/// their entries.
+fn read_runs(
+    runs: &[Run],
+    out: &mut Vec<u64>,
+    mut read: impl FnMut(usize, &mut [u64]) -> Result<()>,
+) -> Result<()> {
+    out.resize(rows_of(runs), 0);
+    let mut filled = 0;
+    for adjacent in runs.chunk_by(|a, b| a.rows().end == b.rows().start) {
+        let end = filled + rows_of(adjacent);
+        read(adjacent[0].rows().start, &mut out[filled..end])?;
+        filled = end;
+    }
+    Ok(())
+}
+
+fn rows_of(runs: &[Run]) -> usize {
+    runs.iter().map(|run| run.rows().len()).sum()
 }
