@@ -14,6 +14,7 @@ use super::{
     classes::shortest_of,
     directory::TableChunk,
     layout::{COUNTS_TABLE, TABLES, Table},
+    listed_spreads::ListedSpreads,
     spreads::Spreads,
 };
 use crate::{
@@ -104,7 +105,7 @@ pub(super) struct Row {
     pub(super) min_nanos: u64,
     pub(super) max_nanos: u64,
     pub(super) sum_nanos: u128,
-    /// The place of its counters in the [`Spreads`] that accompany it, or 0 if it has none.
+    /// Its place in the [`Spreads`] or [`ListedSpreads`] that accompany it, or 0 if it has none.
     pub(super) spread: u32,
 }
 
@@ -258,7 +259,8 @@ pub(super) struct ProjectedRows {
     /// Each dimension with its value in each key.
     pub(super) columns: Vec<(String, Vec<Value>)>,
     pub(super) rows: Vec<Row>,
-    pub(super) spreads: Spreads,
+    /// None if the query needs no spreads.
+    pub(super) spreads: Option<ListedSpreads>,
     pub(super) exemplars: Vec<Exemplar>,
 }
 
@@ -360,9 +362,14 @@ impl StoredChunk {
     pub fn projected_bytes(&self) -> usize {
         self.projected.as_ref().map_or(0, |it| {
             size_of_val(&*it.rows)
-                + it.spreads.memory_bytes()
+                + it.spreads.as_ref().map_or(0, ListedSpreads::memory_bytes)
                 + 2 * it.keys * it.columns.len() * size_of::<Value>()
         })
+    }
+
+    /// Returns the spreads of rows from the span table, if these were read with them.
+    pub(super) fn listed_spreads(&self) -> Option<&ListedSpreads> {
+        self.projected.as_ref()?.spreads.as_ref()
     }
 
     pub(super) fn key_count(&self) -> usize {
@@ -392,17 +399,19 @@ impl StoredChunk {
     }
 
     /// Works like [`visit_runs`](Self::visit_runs). If `has_spreads`, the chunk must have been fetched with
-    /// them, and `visit` also gets those of the run.
+    /// them, and `visit` also gets those of the run. Rows from the span table have
+    /// [`listed_spreads`](Self::listed_spreads) instead.
     pub(super) fn visit_runs_with(
         &self,
         has_spreads: bool,
         mut visit: impl FnMut(&[Row], &Spreads) -> Result<()>,
     ) -> Result<()> {
+        let mut spreads = Spreads::default();
         if let Some(own) = &self.projected {
             return own
                 .rows
                 .chunk_by(|a, b| (a.key, a.class) == (b.key, b.class))
-                .try_for_each(|run| visit(run, &own.spreads));
+                .try_for_each(|run| visit(run, &spreads));
         }
         let (mut from, mut durations) = (Reader(&self.columns), Reader(&self.durations));
         let [mut runs, mut slots, mut counts] =
@@ -410,7 +419,6 @@ impl StoredChunk {
         let (slot_seconds, seconds) = (TABLES[self.place.table].slot_seconds, &self.place.seconds);
         let (mut key, mut run) = (0, Vec::new());
         let mut stored_spreads = self.place.has_spreads().then_some(Reader(&self.spreads));
-        let mut spreads = Spreads::default();
         while !runs.0.is_empty() {
             key = self.next_key(key, &mut runs)?;
             let [class] = runs.array()?;

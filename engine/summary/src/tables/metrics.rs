@@ -211,7 +211,10 @@ impl TableQuery {
                 } else if self.filter.needs_spreads {
                     let extremes =
                         Extremes { min: row.min_nanos as f64, max: row.max_nanos as f64 };
-                    observer.add_buckets(&spans, extremes, spreads.buckets(row))?;
+                    match chunk.listed_spreads() {
+                        Some(own) => observer.add_buckets(&spans, extremes, own.buckets(row))?,
+                        None => observer.add_buckets(&spans, extremes, spreads.buckets(row))?,
+                    }
                 } else {
                     observer.add_counted(&spans)?;
                     observer.add_extremes(&spans, row.min_nanos, row.max_nanos);

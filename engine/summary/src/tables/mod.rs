@@ -16,6 +16,7 @@
 //! | `layout` | the dimensions and resolutions of the tables |
 //! | `classes` | duration classes |
 //! | `spreads` | the finer buckets within a class, which only quantiles read |
+//! | `listed_spreads` | these buckets for rows from the span table |
 //! | `chunk`, `directory` | the stored form |
 //! | `extraction` | turns the spans of a frame into rows |
 //! | `accumulator` | adds up rows, within a cardinality budget per service |
@@ -46,6 +47,7 @@ mod extraction;
 mod filter;
 mod key_span;
 mod layout;
+mod listed_spreads;
 mod metrics;
 pub mod migration;
 mod precision;

@@ -164,8 +164,9 @@ fn estimated_above(row: &Row, nanos: f64) -> u64 {
     (fraction * inner).round() as u64
 }
 
+/// Returns the bucket of a duration.
 #[inline]
-fn key_of(nanos: u64) -> i32 {
+pub(super) fn key_of(nanos: u64) -> i32 {
     Accuracy::Standard.key_of(nanos as f64).unwrap_or_default()
 }
 

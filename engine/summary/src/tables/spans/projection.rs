@@ -46,13 +46,14 @@ pub(super) struct Projection<'a> {
 }
 
 impl<'a> Projection<'a> {
-    pub(super) fn new(query: &'a SpanQuery, counted: Counted<'a>) -> Self {
+    /// Prepares for services that together have `rows` rows.
+    pub(super) fn new(query: &'a SpanQuery, counted: Counted<'a>, rows: usize) -> Self {
         Self {
             query,
             counted,
             duration_precision: query.filter.precision_of(DURATION),
             tree: KeyTree::new(query),
-            totals: Totals::new(query),
+            totals: Totals::new(query, rows),
             exemplars: Vec::new(),
             starts: Vec::new(),
             positions: Vec::new(),

@@ -293,7 +293,8 @@ impl TableReader<'_> {
         };
         let counted = seconds
             .map_or_else(|| Counted::ByPosition(wanted.tester(page.rows)), Counted::StartingIn);
-        let mut projection = Projection::new(query, counted);
+        let rows: usize = services.iter().map(|it| it.rows).sum();
+        let mut projection = Projection::new(query, counted, rows);
         for (chosen, service) in page.services.iter().zip(services.iter()) {
             projection.add_service(chosen, service)?;
         }

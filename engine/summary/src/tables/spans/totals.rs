@@ -1,7 +1,11 @@
 //! Adds up the spans of a page by key, duration class and time slot.
 
 use super::SpanQuery;
-use crate::tables::{chunk::Row, spreads::Spreads};
+use crate::tables::{
+    chunk::Row,
+    classes::NO_DURATION,
+    listed_spreads::{ListedSpreads, ListedSpreadsBuilder},
+};
 
 /// Takes the place of the start of a span that does not count.
 pub(super) const NOT_COUNTED: u64 = u64::MAX;
@@ -37,16 +41,21 @@ pub(super) struct Totals {
     rows: Vec<Row>,
     /// Positions in `rows`, by [`recent_entry`].
     recent: Vec<u32>,
-    spreads: Spreads,
+    spreads: Option<ListedSpreadsBuilder>,
+    /// True if all spans with a duration get class 0. A quantile takes its values from the spreads, so it
+    /// needs classes only for a condition on the duration.
+    merges_classes: bool,
 }
 
 impl Totals {
-    pub(super) fn new(query: &SpanQuery) -> Self {
+    /// Prepares for at most `spans` spans.
+    pub(super) fn new(query: &SpanQuery, spans: usize) -> Self {
         Self {
             slots: Slots::new(query.slot_seconds),
             rows: Vec::new(),
             recent: vec![0; RECENT_ROWS],
-            spreads: Spreads::new(query.parts.spreads),
+            spreads: query.parts.spreads.then(|| ListedSpreadsBuilder::with_capacity(spans)),
+            merges_classes: query.parts.spreads && !query.filter.tests_duration(),
         }
     }
 
@@ -63,6 +72,7 @@ impl Totals {
             let is_at_end = start & 1 == 1 && (start >> 1) + 1 == second + slots.seconds;
             let exact_offset = if is_at_end { slots.seconds as u16 } else { 0 };
             let class = classes.get(at).copied().unwrap_or(0);
+            let class = if self.merges_classes && class != NO_DURATION { 0 } else { class };
             let nanos = durations.get(at).copied().unwrap_or(0);
             let span = Row {
                 key,
@@ -81,18 +91,23 @@ impl Totals {
                     if (row.key, row.class, row.second, row.exact_offset)
                         == (key, class, second, exact_offset) =>
                 {
-                    self.spreads.add(row, &span, None)
+                    row.add(&span)
                 }
                 _ => {
                     *recent = self.rows.len() as u32;
                     self.rows.push(span);
                 }
             }
+            if let Some(spreads) = &mut self.spreads {
+                spreads.add(*recent, nanos);
+            }
         }
     }
 
-    pub(super) fn finish(self) -> (Vec<Row>, Spreads) {
-        (self.rows, self.spreads)
+    pub(super) fn finish(self) -> (Vec<Row>, Option<ListedSpreads>) {
+        let mut rows = self.rows;
+        let spreads = self.spreads.map(|it| it.finish(&mut rows));
+        (rows, spreads)
     }
 }
 
@@ -105,7 +120,47 @@ fn recent_entry(key: u32, class: u8, slot: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_traceql::QueryBody;
+
     use super::*;
+    use crate::tables::{ChunkParts, TableFilter, classes::class_of, metrics::as_span_filters};
+
+    /// Returns the class, the slot and the count of each row of a quantile with the filter `text`.
+    fn quantile_rows(text: &str) -> Vec<(u8, u64, u64)> {
+        let QueryBody::Search(pipeline) = skein_traceql::parse(text).unwrap().body else {
+            panic!()
+        };
+        let condition = as_span_filters(&pipeline).unwrap().remove(0);
+        let filter = TableFilter::exact(&[&condition], &[], Default::default()).unwrap();
+        let query = SpanQuery {
+            dimensions: filter.dimensions(),
+            filter,
+            parts: ChunkParts { durations: true, exemplars: false, spreads: true },
+            has_classes: true,
+            slot_seconds: 60,
+        };
+        let starts = [2 * 60, 2 * 119, 2 * 120, NOT_COUNTED, 2 * 61];
+        let classes = [100, 9_000, 100, 100, -1].map(class_of);
+        let mut totals = Totals::new(&query, starts.len());
+        totals.add(0, &starts, &classes, &[100, 9_000, 100, 100, 0]);
+        totals.finish().0.iter().map(|row| (row.class, row.second, row.count)).collect()
+    }
+
+    #[test]
+    fn a_quantile_keeps_classes_only_for_a_condition_on_the_duration() {
+        let short = class_of(100);
+        let long = class_of(9_000);
+        assert_eq!(
+            quantile_rows("{ name = `a` }"),
+            [(0, 60, 2), (0, 120, 1), (NO_DURATION, 60, 1)]
+        );
+        assert_eq!(
+            quantile_rows("{ duration > 5ms }"),
+            [(short, 60, 1), (long, 60, 1), (short, 120, 1), (NO_DURATION, 60, 1)]
+        );
+    }
 
     #[test]
     fn slots_are_those_of_a_division() {
