@@ -104,10 +104,10 @@ impl ChosenService {
     }
 
     /// Returns true if the bytes of `column` are needed for a query that asks for `columns`.
-    fn reads(&self, column: &str, columns: &BTreeSet<&str>) -> bool {
+    fn reads(&self, column: &str, columns: &[&str]) -> bool {
         match column.strip_prefix(PLAIN) {
             Some(lost) => self.substitute_for(lost) == Some(Substitute::Plain),
-            None => columns.contains(column) && self.substitute_for(column).is_none(),
+            None => columns.contains(&column) && self.substitute_for(column).is_none(),
         }
     }
 }
@@ -277,6 +277,8 @@ impl TableReader<'_> {
     ) -> Result<(StoredChunk, Vec<u64>)> {
         let (seconds, mut columns) = (wanted.seconds_of_all(page.batch.1), query.columns());
         columns.extend(seconds.is_none().then_some(POSITIONS));
+        // Each column of each service is looked up. Unlike a tree, a list compares the lengths first.
+        let columns: Vec<&str> = columns.into_iter().collect();
         let mut sizes = Vec::new();
         let fetch = Box::pin(self.fetch_columns(page, &columns, &mut sizes));
         let services = if page.is_cached {
@@ -305,7 +307,7 @@ impl TableReader<'_> {
     async fn fetch_columns(
         self,
         page: &ChosenPage,
-        columns: &BTreeSet<&str>,
+        columns: &[&str],
         sizes: &mut Vec<u64>,
     ) -> Result<Vec<ServiceColumns>> {
         let fetch = |section: Section| {
@@ -338,10 +340,10 @@ impl TableReader<'_> {
                 }
             }
         }
-        let has_shapes = columns.contains(SHAPE);
+        let has_shapes = columns.contains(&SHAPE);
         let cut_out = |service: &ChosenService| {
             let is_wanted =
-                |name: &str| has_shapes || columns.contains(name) || service.reads(name, columns);
+                |name: &str| has_shapes || columns.contains(&name) || service.reads(name, columns);
             ServiceColumns::of(&header.services[service.at], &parts, is_wanted)
         };
         page.services.iter().map(cut_out).collect()
