@@ -28,6 +28,10 @@ use super::{
 use crate::scan::Partition;
 
 const SECOND_NANOS: u64 = 1_000_000_000;
+/// The pages that share a cache entry if each service has its own sketches. These take up to 8 bytes per span,
+/// and the cache spends time on compressing large entries. Pages rarely share services, so small entries
+/// repeat few series.
+const SKETCH_PAGES_MAX: usize = 2;
 
 /// Reads the tables of one partition of a metrics query.
 pub(crate) struct TableSeries<'a> {
@@ -53,7 +57,8 @@ impl TableSeries<'_> {
             return observe(&mut chunks, usize::MAX, query, observer).await;
         };
         let (mut reads, mut slots) = (Vec::new(), Vec::new());
-        for read in partition.own(tables.reads_of(part, usize::MAX)) {
+        let pages_max = if query.has_sketches_by_service() { SKETCH_PAGES_MAX } else { usize::MAX };
+        for read in partition.own(tables.reads_of(part, pages_max)) {
             stop::check()?;
             let slot = slot_of(read, cache, shape, &observer.intervals());
             match slot.as_ref().map(|slot| cache.get(slot)).transpose()? {

@@ -133,6 +133,15 @@ impl TableQuery {
         }
     }
 
+    /// Returns true if the query has quantiles of the duration for each service.
+    pub fn has_sketches_by_service(&self) -> bool {
+        let is_service = |field: &FieldRef| match field {
+            FieldRef::Attribute { name, .. } => name.as_str() == "service.name",
+            _ => false,
+        };
+        self.filter.needs_spreads && self.by.iter().any(is_service)
+    }
+
     /// Returns the rows that the query needs from a segment in which no span is longer than `longest_nanos`.
     pub fn demand(&self, longest_nanos: u64) -> Demand {
         // Tables know only starts. A span certainly ends in its interval if it starts early enough.
