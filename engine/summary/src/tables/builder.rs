@@ -85,7 +85,7 @@ pub struct TableLimits {
     pub backfill_spans_max: u64,
     /// A segment merge writes a chunk of the call table when its row groups take this much memory.
     pub call_chunk_bytes: usize,
-    /// The span table takes at most this fraction of the bytes of its blocks.
+    /// The span table takes at most this fraction of the bytes of its blocks, and a sixth more for exact durations.
     pub span_table_fraction: f64,
 }
 

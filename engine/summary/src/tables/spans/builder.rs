@@ -310,7 +310,7 @@ impl SpanTableBuilder {
         if let Some(bytes) =
             shrink(&mut pages, &lost, self.budget_bytes as usize).filter(|&it| it > 0)
         {
-            self.budget_bytes -= bytes as f64;
+            self.budget_bytes = (self.budget_bytes - bytes as f64).max(0.0);
             let mut body = Vec::with_capacity(bytes);
             let head = BatchHead(PackedPage::write_all(pages, &mut body)?);
             self.finished.push((batch, [body, head.encode()?]));
@@ -349,6 +349,9 @@ impl SpanTableBuilder {
     }
 }
 
+/// Exact durations may exceed the budget by one part in this many. Without them, percentiles need a scan.
+const DURATIONS_EXCESS_DIVISOR: usize = 6;
+
 /// The order in which parts get room in the budget.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
@@ -381,15 +384,20 @@ fn shrink(pages: &mut [PackedPage], lost: &HashSet<u32>, budget_bytes: usize) ->
             size -= bytes;
         }
     }
+    if size > budget_bytes {
+        return None;
+    }
     optional.sort_unstable();
-    for (_, page, part, bytes) in optional {
-        if size + bytes <= budget_bytes {
+    for (priority, page, part, bytes) in optional {
+        let is_duration = matches!(priority, Priority::Duration(_));
+        let excess = if is_duration { budget_bytes / DURATIONS_EXCESS_DIVISOR } else { 0 };
+        if size + bytes <= budget_bytes.saturating_add(excess) {
             size += bytes;
         } else {
             pages[page].drop_part(part);
         }
     }
-    (size <= budget_bytes).then_some(size)
+    Some(size)
 }
 
 /// Packs services into pages. A small service shares its page only with other small ones.
