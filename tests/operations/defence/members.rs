@@ -272,16 +272,18 @@ mod soak {
     /// Checks that the query-frontends of a cluster with ingesters of both versions tell an operator so.
     fn assert_versions_are_visible(fleet: &Fleet, released: &Path) {
         let versions = [version_in_gossip(released), version_in_gossip(binary())];
+        let mut probes = 0_u32..;
         for client in fleet.clients("query-frontend") {
             until("both versions", PATIENCE, || {
                 let page = wait(client.get("", "/memberlist", &[])).text();
                 versions.iter().all(|version| page.contains(version))
             });
             until("a query that names the upgrade", PATIENCE, || {
-                // A query skips an ingester without spans of the tenant, and a restarted one gets none until
-                // the ring has it. These spans were sent before, so they do not change the total.
-                send(&fleet.clients("write")[0], "t", 0..20);
-                let reply = wait(client.get("t", "/api/traces/1", &[]));
+                // A small tenant has only one ingester, and a query asks no other. So new tenants are tried
+                // until one has the ingester of the other version.
+                let tenant = format!("probe-{}", probes.next().unwrap());
+                send(&fleet.clients("write")[0], &tenant, 0..20);
+                let reply = wait(client.get(&tenant, "/api/traces/1", &[]));
                 reply.status == 503 && reply.text().contains("different versions of Skein")
             });
         }
