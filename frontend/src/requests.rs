@@ -25,7 +25,7 @@ const NAMED_MAX: usize = 500;
 pub(crate) struct Requests {
     /// For the table `spans`.
     sql: String,
-    /// The same in TraceQL, for the spans whose parent is not of their service.
+    /// The TraceQL condition. It applies to spans whose parent is not in their own service.
     entries: Option<String>,
     /// An approximation in TraceQL. Rollup tables know the kind of a span and whether it is a root, but
     /// not whether another service has called it.

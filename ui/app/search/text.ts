@@ -1,4 +1,4 @@
-// What people type into a search box. The server translates it to TraceQL.
+// Handles the input of a search box, which the server translates to TraceQL.
 
 import { json } from "../ask/api.ts";
 import { type Load, useLoad } from "../parts/load.tsx";

@@ -76,7 +76,7 @@ struct Distinct {
     bytes: usize,
     /// Known once the profile is measured.
     compressed_bytes: f64,
-    /// Those of one entry at full weight. Known once the profile is measured.
+    /// The weights of one entry before its span's discount. They are set when the profile is measured.
     weights: Weights,
     is_indexed: bool,
 }

@@ -57,9 +57,9 @@ enum Columns<'a> {
     Rest,
     Name,
     StatusMessage,
-    /// Those of one event attribute.
+    /// The columns of one event attribute.
     OwnOfEvents(&'a str),
-    /// Those of all other event attributes.
+    /// The columns of all other event attributes.
     RestOfEvents,
     EventNames,
     EventTimes,

@@ -46,7 +46,7 @@ struct Resource {
     attributes: Vec<AttributeId>,
 }
 
-/// What the search has found out about a row, so that no column is read for it.
+/// The values of a row that the search has already returned. Their columns are not read again.
 #[derive(Clone, Copy)]
 struct RowFacts {
     trace_id: TraceId,
@@ -60,7 +60,7 @@ struct Table {
     resources: Vec<Resource>,
     /// The positions in `resources` by the stored form, which is the same in all sources.
     by_content: HashMap<Arc<[u8]>, usize>,
-    /// The same by the addresses of these keys. Open blocks share equal resources, and hashing hundreds
+    /// The positions by the memory address of the stored form. Open blocks share equal resources, and hashing hundreds
     /// of bytes for each row group is costly.
     by_address: HashMap<usize, usize>,
     resource_bytes: usize,

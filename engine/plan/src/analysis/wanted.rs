@@ -70,7 +70,7 @@ pub(super) struct Wanted {
     pub(super) keys: Option<Vec<Key<'static>>>,
     /// Leaves out large values. None reads them.
     pub(super) large: Option<LargeColumns>,
-    /// Of the traces that the sample chooses, only these are read. They ascend. None reads all.
+    /// The sorted ids of the sampled traces to read. With None, all sampled traces are read.
     pub(super) read_ids: Option<Arc<[TraceId]>>,
 }
 

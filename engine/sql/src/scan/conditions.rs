@@ -93,7 +93,7 @@ fn is_fit_part(part: &Expr) -> bool {
 #[derive(Debug, Clone)]
 pub struct Condition {
     expression: RowExpression,
-    /// The same over columns that cost less to read.
+    /// An equivalent of `expression` over columns that cost less to read.
     tested: RowExpression,
     /// The values that pass, if the condition compares its only column with a number or a time.
     passing: Option<RangeInclusive<i128>>,

@@ -41,7 +41,7 @@ pub(super) enum Ending {
     TooLarge(usize),
 }
 
-/// What the steps of an attempt have decided so far.
+/// The state that the steps of one attempt share.
 struct Attempt<'a> {
     indexing: &'a IndexJob<'a>,
     /// The new blocks, followed by the indexed blocks that the steps have opened.

@@ -10,7 +10,7 @@ use crate::tables::{
 /// Takes the place of the start of a span that does not count.
 pub(super) const NOT_COUNTED: u64 = u64::MAX;
 
-/// The entries of the cache of rows. A miss adds a row.
+/// The size of the cache of output rows. A cache miss appends a new row.
 const RECENT_ROWS: usize = 1 << 13;
 const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
