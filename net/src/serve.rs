@@ -26,6 +26,7 @@ use axum::{
     body::{Body, HttpBody},
     http::{HeaderMap, HeaderValue, Request, Response, Version, header, request::Parts},
 };
+use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::Service};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -260,6 +261,16 @@ async fn serve_connection(
     let client = Client { address: lifetime.client, speaks_tls };
     let service = Connection { port: port.clone(), client, requests: lifetime.requests.clone() };
     let mut serving = std::pin::pin!(port.builder.serve_connection(TokioIo::new(stream), service));
+    let ends = async {
+        tokio::select! {
+            biased;
+            grace = lifetime.ends() => grace,
+            _ = stopped.changed() => Duration::ZERO,
+        }
+    };
+    // This gives `ends` a waker of its own. Otherwise each step of each request would poll all its
+    // timers and channels.
+    let mut ends = FuturesUnordered::from_iter([ends]);
     let grace = tokio::select! {
         biased;
         ended = &mut serving => {
@@ -268,8 +279,7 @@ async fn serve_connection(
             }
             return;
         }
-        grace = lifetime.ends() => grace,
-        _ = stopped.changed() => Duration::ZERO,
+        grace = ends.next() => grace.unwrap_or_default(),
     };
     serving.as_mut().graceful_shutdown();
     tokio::select! {
