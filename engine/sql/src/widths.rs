@@ -44,7 +44,7 @@ impl Repeats {
 
     /// Returns the bytes of all rows of `column`. If a dictionary has only short texts, each row
     /// counts with the longest one, so that the rows need not be read.
-    pub(super) fn column_bytes(self, column: &ArrayRef) -> usize {
+    pub fn column_bytes(self, column: &ArrayRef) -> usize {
         const SHORT_BYTES: usize = 256;
         if self == Self::All
             && let Some(dictionary) = column.as_any_dictionary_opt()

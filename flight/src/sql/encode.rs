@@ -88,7 +88,7 @@ impl Encoding {
             Columns::Plain => columns::plain_batches(batches, sent),
             Columns::Arrow => {
                 let mut dictionaries = DistinctDictionaries::default();
-                in_pieces(batches, SPELLED_OUT_BYTES, |batch| Repeats::Views.batch_bytes(batch))
+                in_pieces(batches, SPELLED_OUT_BYTES, converted_bytes)
                     .map(move |batch| Ok(dictionaries.of(as_sent(batch?, &sent)?)?))
                     .boxed()
             }
@@ -143,6 +143,12 @@ fn sent_type(kind: &DataType) -> Option<DataType> {
         ),
         _ => None,
     }
+}
+
+/// Returns the bytes that [`as_sent`] writes for `batch`.
+fn converted_bytes(batch: &RecordBatch) -> usize {
+    let converted = batch.columns().iter().filter(|column| sent_type(column.data_type()).is_some());
+    converted.map(|column| Repeats::Views.column_bytes(column)).sum()
 }
 
 /// Converts `batch` to the columns of `schema`.
