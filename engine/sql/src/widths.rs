@@ -168,24 +168,36 @@ pub(super) fn fixed_bytes(kind: &DataType) -> usize {
     }
 }
 
-/// Cuts `batch` into pieces that weigh at most `weight_max` or have a single row. Returns them in
+/// Cuts `batch` into slices that weigh at most `weight_max` or have a single row. Returns them in
 /// order, each with its weight.
+pub fn bounded_slices(
+    batch: RecordBatch,
+    weight_max: usize,
+    weigh: impl Fn(&RecordBatch) -> usize,
+) -> impl Iterator<Item = (RecordBatch, usize)> {
+    let mut left = vec![batch];
+    std::iter::from_fn(move || {
+        loop {
+            let batch = left.pop()?;
+            let rows = batch.num_rows();
+            let weight = weigh(&batch);
+            if rows <= 1 || weight <= weight_max {
+                return Some((batch, weight));
+            }
+            left.extend([batch.slice(rows / 2, rows - rows / 2), batch.slice(0, rows / 2)]);
+        }
+    })
+}
+
+/// Works like [`bounded_slices`], but the lists of a piece have only its own items.
 pub(super) fn pieces(
     batch: RecordBatch,
     weight_max: usize,
     weigh: impl Fn(&RecordBatch) -> usize,
 ) -> impl Iterator<Item = (RecordBatch, usize)> {
     let all_rows = batch.num_rows();
-    let mut left = vec![batch];
-    std::iter::from_fn(move || {
-        loop {
-            let batch = left.pop()?;
-            let (rows, weight) = (batch.num_rows(), weigh(&batch));
-            if rows <= 1 || weight <= weight_max {
-                return Some((if rows < all_rows { with_own_items(batch) } else { batch }, weight));
-            }
-            left.extend([batch.slice(rows / 2, rows - rows / 2), batch.slice(0, rows / 2)]);
-        }
+    bounded_slices(batch, weight_max, weigh).map(move |(slice, weight)| {
+        (if slice.num_rows() < all_rows { with_own_items(slice) } else { slice }, weight)
     })
 }
 

@@ -8,11 +8,7 @@
 
 use std::sync::Arc;
 
-use arrow_flight::{
-    FlightData, SchemaAsIpc,
-    encode::{DictionaryHandling, FlightDataEncoderBuilder},
-    error::FlightError,
-};
+use arrow_flight::{FlightData, SchemaAsIpc};
 use bytes::Bytes;
 use datafusion::arrow::{
     compute::cast,
@@ -33,13 +29,11 @@ use tonic::metadata::MetadataMap;
 use super::{
     Messages,
     columns::{self, Columns, SPELLED_OUT_BYTES},
+    ipc,
 };
 
 /// The gRPC metadata key that requests compressed batches.
 pub(crate) const COMPRESSION_KEY: &str = "x-skein-compression";
-
-/// The most bytes of values in a message. Many clients refuse messages of more than 4 MiB.
-const MESSAGE_BYTES: usize = 3 << 20;
 
 /// The form in which a client wants its batches.
 #[derive(Debug, Clone, Default)]
@@ -93,25 +87,8 @@ impl Encoding {
                     .boxed()
             }
         };
-        // The library would count dictionaries and the whole buffers of slices. It then cuts wide rows
-        // into many small messages, each of which costs time per column.
-        let batches = in_pieces(batches, MESSAGE_BYTES, |batch| Repeats::Views.batch_bytes(batch));
-        let encoder = FlightDataEncoderBuilder::new()
-            .with_schema(schema)
-            .with_options(self.options)
-            .with_dictionary_handling(DictionaryHandling::Resend)
-            .with_max_flight_data_size(usize::MAX)
-            .build(batches.map(|batch| {
-                batch.map_err(|error| FlightError::Tonic(Box::new(client_status(&error))))
-            }));
-        encoder
-            .map(|message| {
-                message.map_err(|error| match error {
-                    FlightError::Tonic(status) => *status,
-                    error => client_status(&Error::internal("encoding a batch").with_source(error)),
-                })
-            })
-            .boxed()
+        let messages = ipc::messages(&schema, batches, self.options);
+        messages.map(|message| message.map_err(|error| client_status(&error))).boxed()
     }
 }
 

@@ -18,6 +18,7 @@
 //! | `actions`, `session` | `DoAction`; the options of a session |
 //! | `auth` | finds the tenant of a call |
 //! | `encode`, `columns` | encode batches; choose column types that the client can read |
+//! | `ipc` | writes batches as messages of bounded size |
 //! | `envelope` | the wire format of tickets and prepared statement handles |
 //! | `handles` | stores values between two calls of a client |
 //! | [`export`] | a client for measurements |
@@ -29,6 +30,7 @@ mod encode;
 mod envelope;
 pub mod export;
 mod handles;
+mod ipc;
 mod metadata;
 mod prepared;
 mod put;
@@ -171,7 +173,7 @@ pub fn server(
     backend: Arc<dyn FlightBackend>,
     state: Arc<FlightState>,
 ) -> FlightServiceServer<FlightSql> {
-    // Outgoing messages have no limit: `encode` splits batches, but a dictionary cannot be split.
+    // Outgoing messages have no limit: `ipc` splits batches, but a dictionary cannot be split.
     FlightServiceServer::new(FlightSql::new(backend, state))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX)
