@@ -3,13 +3,20 @@
 //! This replaces `FlightDataEncoder`. That counts dictionaries and the whole buffers of slices, and
 //! so cuts wide rows into many small messages. It also begins each message with an empty buffer,
 //! and copies the values again whenever the buffer grows.
+//!
+//! Slicing and encoding a dictionary column takes many allocations, and `SELECT *` has hundreds of
+//! such columns. But the message with the rows has only their keys. So only the first piece of a
+//! batch has the dictionaries, and the others have plain integers, which are encoded alike.
+
+use std::sync::Arc;
 
 use arrow_flight::FlightData;
 use datafusion::arrow::{
-    datatypes::Schema,
+    array::{ArrayRef, AsArray},
+    datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef},
     error::ArrowError,
     ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions},
-    record_batch::RecordBatch,
+    record_batch::{RecordBatch, RecordBatchOptions},
 };
 use futures::{StreamExt, TryStreamExt, stream, stream::BoxStream};
 use skein_base::error::{Error, Result};
@@ -29,8 +36,16 @@ pub(super) fn messages(
     options: IpcWriteOptions,
 ) -> BoxStream<'static, Result<FlightData>> {
     let (encoder, first) = Encoder::new(schema, options);
-    let pieces = batches.map_ok(|batch| stream::iter(pieces(batch).map(Ok::<_, Error>)));
-    let pieces = pieces.try_flatten().boxed();
+    let key_schema = key_schema(schema);
+    let cut = move |batch: Result<RecordBatch>| {
+        let batch = batch?;
+        let keys = match &key_schema {
+            Some(schema) => keys_of(&batch, schema).map_err(failure)?,
+            None => batch.clone(),
+        };
+        Ok::<_, Error>(stream::iter(pieces(batch, keys).map(Ok::<_, Error>)))
+    };
+    let pieces = batches.map(cut).try_flatten().boxed();
     let encoded = stream::try_unfold((pieces, encoder), |(mut pieces, mut encoder)| async move {
         let Some((piece, bytes)) = pieces.try_next().await? else { return Ok(None) };
         let messages = encoder.encode(&piece, bytes).map_err(failure)?;
@@ -44,9 +59,42 @@ fn failure(error: ArrowError) -> Error {
     Error::internal("encoding a batch").with_source(error)
 }
 
-/// Cuts `batch` into the rows of one message each. Returns them with their bytes.
-fn pieces(batch: RecordBatch) -> impl Iterator<Item = (RecordBatch, usize)> {
-    bounded_slices(batch, MESSAGE_BYTES, message_bytes).filter(|(piece, _)| piece.num_rows() > 0)
+/// Returns `schema` with the type of the keys in place of each dictionary. Returns None if it has no
+/// dictionary, or one inside another type: the encoder would then take that for the first one.
+fn key_schema(schema: &Schema) -> Option<SchemaRef> {
+    let is_dictionary = |field: &Field| matches!(field.data_type(), DataType::Dictionary(..));
+    let outer = schema.fields().iter().filter(|field| is_dictionary(field)).count();
+    let all = schema.flattened_fields().into_iter().filter(|field| is_dictionary(field)).count();
+    let of_keys = |field: &FieldRef| match field.data_type() {
+        DataType::Dictionary(keys, _) => Arc::new(Field::new(field.name(), (**keys).clone(), true)),
+        _ => field.clone(),
+    };
+    let fields: Fields = schema.fields().iter().map(of_keys).collect();
+    (outer > 0 && outer == all).then(|| Arc::new(Schema::new(fields)))
+}
+
+/// Returns `batch` with the keys of each dictionary column. `schema` is the [`key_schema`].
+fn keys_of(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
+    let rows = batch.num_rows();
+    let keys = |column: &ArrayRef| match column.as_any_dictionary_opt() {
+        Some(dictionary) => dictionary.keys().slice(0, rows),
+        None => column.clone(),
+    };
+    let columns = batch.columns().iter().map(keys).collect();
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(schema.clone(), columns, &options)
+}
+
+/// Returns the rows of each message, with their bytes. The first piece is of `batch`, and the others
+/// are of `keys`, which has the same rows.
+fn pieces(batch: RecordBatch, keys: RecordBatch) -> impl Iterator<Item = (RecordBatch, usize)> {
+    let mut whole = Some(batch);
+    let slices = bounded_slices(keys, MESSAGE_BYTES, message_bytes);
+    slices.filter(|(slice, _)| slice.num_rows() > 0).map(move |(slice, bytes)| match whole.take() {
+        Some(batch) if batch.num_rows() == slice.num_rows() => (batch, bytes),
+        Some(batch) => (batch.slice(0, slice.num_rows()), bytes),
+        None => (slice, bytes),
+    })
 }
 
 fn message_bytes(batch: &RecordBatch) -> usize {
@@ -90,13 +138,11 @@ impl Encoder {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::sync::Arc;
-
     use arrow_flight::decode::FlightRecordBatchStream;
     use datafusion::arrow::{
-        array::{Array, ArrayRef, DictionaryArray, ListArray, StringArray},
+        array::{DictionaryArray, ListArray, StringArray},
         buffer::OffsetBuffer,
-        datatypes::{Field, Int32Type},
+        datatypes::Int32Type,
     };
 
     use super::*;
