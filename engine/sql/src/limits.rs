@@ -10,7 +10,7 @@ use std::{
 };
 
 use arrow::{
-    array::{Array, ArrayData},
+    array::{Array, ArrayData, ArrayRef, AsArray},
     datatypes::DataType,
     record_batch::RecordBatch,
 };
@@ -158,6 +158,14 @@ pub(super) fn reserve_large_rows(batch: &RecordBatch, memory: &Reservation) -> R
     const LARGE_BYTES: usize = 8 << 20;
     /// The row, its text in a buffer that has doubled, and its compressed text.
     const COPIES: usize = 4;
+    // A row has each value of a dictionary at most once, so most batches need not be cut.
+    let held_bytes = |column: &ArrayRef| {
+        let values = column.as_any_dictionary_opt().map(|dictionary| dictionary.values());
+        Repeats::All.column_bytes(values.unwrap_or(column))
+    };
+    if batch.columns().iter().map(held_bytes).sum::<usize>() <= LARGE_BYTES {
+        return Ok(());
+    }
     let pieces = pieces(batch.clone(), LARGE_BYTES, |rows| Repeats::All.batch_bytes(rows));
     let largest = pieces.map(|(_, bytes)| bytes).filter(|bytes| *bytes > LARGE_BYTES).max();
     memory.settle(memory.bytes().max(COPIES * largest.unwrap_or(0)))
@@ -250,8 +258,8 @@ impl MemoryPool for StatementMemory {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use arrow::{
-        array::{ArrayRef, Int64Array, StringViewArray},
-        datatypes::{Field, Schema},
+        array::{DictionaryArray, Int64Array, StringViewArray},
+        datatypes::{Field, Int32Type, Schema},
     };
     use datafusion::logical_expr::table_scan;
     use skein_base::{error::ErrorKind, memory::Reservation};
@@ -307,6 +315,21 @@ mod tests {
         };
         assert_eq!([3, 128, 2_000].map(|columns| partitions(columns, 0)), [64, 16, 2]);
         assert_eq!([3, 128].map(|columns| partitions(columns, 1 << 30)), [16, 4]);
+    }
+
+    #[test]
+    fn memory_is_reserved_for_a_large_row_but_not_for_a_repeated_text() {
+        let reserved = |text_bytes: usize| {
+            let text = "x".repeat(text_bytes);
+            let texts: DictionaryArray<Int32Type> = [text.as_str(); 3].into_iter().collect();
+            let batch = RecordBatch::try_from_iter([("t", Arc::new(texts) as ArrayRef)]).unwrap();
+            let memory =
+                Reservation::new("a test", &pool_over(Arc::new(QueryMemory::new(1 << 30))));
+            reserve_large_rows(&batch, &memory).unwrap();
+            memory.bytes()
+        };
+        assert_eq!(reserved(5 << 20), 0);
+        assert_eq!(reserved(9 << 20) >> 20, 4 * 9);
     }
 
     #[test]
