@@ -26,11 +26,11 @@ use crate::{
 };
 
 /// A row group is read in pieces if its attributes take more than one part in this many of a
-/// partition's memory. A piece takes half of that.
+/// partition's memory. A piece takes at most that much.
 const MEMORY_PARTS: usize = 8;
 /// Fewer attributes are always read with their row group.
 const ATTRIBUTES_MIN: usize = 32;
-/// A piece has at least this many rows, since each one unpacks whole pages.
+/// A piece may have this many rows in any memory, since each one unpacks whole pages.
 const PIECE_ROWS_MIN: usize = 512;
 /// The most reads, one after the other, among which the attributes of a piece are divided.
 const READS_MAX: usize = 16;
@@ -63,7 +63,7 @@ pub(super) struct WideRows {
 }
 
 impl WideRows {
-    /// Returns the rows per piece, or None if `scan` can load its attributes into `frame`.
+    /// Returns the most rows per piece, or None if `scan` can load its attributes into `frame`.
     pub(super) fn piece_rows(
         scan: &SqlScan,
         frame: &Frame,
@@ -74,8 +74,8 @@ impl WideRows {
             return None;
         }
         let row_bytes: usize = attributes.map(|it| least_width(&it.kind.data_type())).sum();
-        let rows_max = bytes_max(partition) / row_bytes.max(1);
-        (frame.len() > rows_max.max(PIECE_ROWS_MIN)).then_some(PIECE_ROWS_MIN.max(rows_max / 2))
+        let rows_max = PIECE_ROWS_MIN.max(bytes_max(partition) / row_bytes.max(1));
+        (frame.len() > rows_max).then_some(rows_max)
     }
 
     /// Computes all columns but the attributes. Errors: those of the source, `Exhausted`.
@@ -84,7 +84,7 @@ impl WideRows {
         mut frame: Frame,
         group: usize,
         selected: Selection,
-        piece_rows: usize,
+        rows_max: usize,
         partition: &Partition,
     ) -> Result<Self> {
         let loaded: Vec<_> = scan.columns.iter().filter(|it| !is_attribute(it)).cloned().collect();
@@ -98,6 +98,9 @@ impl WideRows {
         drop(frame);
         let memory = Reservation::new("rows of a SQL scan", partition.pool());
         memory.grow(others.iter().flatten().map(|array| array_bytes(array)).sum())?;
+        // Equal pieces need the least memory for their number.
+        let pieces = spans.len().div_ceil(rows_max).max(1);
+        let piece_rows = spans.len().div_ceil(pieces);
         Ok(Self { source, group, spans, others, _memory: memory, returned: 0, piece_rows })
     }
 
