@@ -5,6 +5,7 @@ use std::{
     net::SocketAddr,
     path::Path,
     process::{Child, Command},
+    sync::{Arc, Mutex},
 };
 
 use axum::{Router, http::StatusCode};
@@ -157,6 +158,41 @@ fn a_bucket_that_refuses_writes_or_deletes_is_named_at_startup() {
             named() == missing && (missing.is_some() || is_clean())
         });
     }
+}
+
+#[test]
+fn the_checks_of_a_bucket_at_startup_share_one_round_trip() {
+    // The listing of the tenants, the marker of ingestion rules, and the test of a write.
+    const METHODS: [&str; 3] = ["GET", "HEAD", "PUT"];
+    let bucket = start_bucket(Rules::default());
+    let first_round = Arc::new(Mutex::new(Vec::<String>::new()));
+    let barrier = Arc::new(tokio::sync::Barrier::new(METHODS.len()));
+    bucket.intercept({
+        let first_round = first_round.clone();
+        move |request: String| {
+            let mut methods = first_round.lock().unwrap();
+            let held = (methods.len() < METHODS.len()).then(|| barrier.clone());
+            if held.is_some() {
+                methods.extend(request.split(' ').next().map(str::to_owned));
+            }
+            async move {
+                if let Some(barrier) = held {
+                    barrier.wait().await;
+                }
+                None
+            }
+        }
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("overrides.yaml");
+    fs::write(&file, "").unwrap();
+    let mut settings = blocks_in(&bucket);
+    merge(&mut settings, json!({ "overrides": { "per_tenant_override_config": file } }));
+    merge(&mut settings["storage"]["trace"]["s3"], json!({ "region": "test" }));
+    Attempt::of(Command::new(binary()), dir.path(), settings).assert(true, &[]);
+    let mut methods = first_round.lock().unwrap().clone();
+    methods.sort();
+    assert_eq!(methods, METHODS);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::try_join;
+use futures::future::{join, try_join};
 use object_store::ObjectStore;
 use skein_base::{
     error::Result,
@@ -77,7 +77,9 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
     let folder = folder.filter(|_| settings.backend == Backend::Local);
     let files = LocalFiles::new(cached, folder.clone());
     let bucket_check = BucketCheck::start(&shared.settings, store.clone());
-    let listed = try_join(poller.list_tenants(), files.catch_up()).await;
+    let listing = try_join(poller.list_tenants(), files.catch_up());
+    let (listed, rules_check) =
+        join(listing, rules_marker::check(&shared.overrides, &*store)).await;
     if let Some(folder) = &folder {
         // This comes first, since it also explains why the directory could not be listed.
         let tenants = listed.iter().flat_map(|(tenants, ())| tenants);
@@ -85,7 +87,7 @@ pub async fn open(shared: &ProcessContext) -> Result<Storage> {
         check_local_store(&shared.settings, folder, &served)?;
     }
     let (tenants, ()) = listed?;
-    rules_marker::check(&shared.overrides, &*store).await?;
+    rules_check?;
     if let Some(check) = bucket_check {
         check.report(&shared.settings).await;
     }
