@@ -85,8 +85,9 @@ pub struct TableScan {
     pages: SpanPages,
     /// The spans in the row groups that need not be read.
     spared_spans: u64,
-    /// The spans of all indexed blocks in the window.
+    /// The spans and the row groups of all indexed blocks in the window.
     spans: u64,
+    row_groups: u64,
 }
 
 #[derive(Debug, Default)]
@@ -102,8 +103,8 @@ struct CoveredSegment {
 }
 
 impl TableScan {
-    /// Returns a reason if tables would cost more than a scan, or than the `sample`. Cost: two rounds of requests for
-    /// sections that are not cached. Errors: those of index segments.
+    /// Returns a reason if tables would cost more than a scan, or than the `sample`. Cost: one round of requests for
+    /// sections that are not cached, and two more if the span table is needed. Errors: those of index segments.
     pub(super) async fn plan(
         sources: &SourceSet,
         part: &IndexedPart,
@@ -115,42 +116,30 @@ impl TableScan {
     ) -> Result<OrScan<Self>> {
         let unused = || UNUSED_TABLES.to_owned();
         let seconds = seconds_of(Some(intervals.window()));
-        let mut within = part.segments.clone();
-        within.retain(|it| it.times.overlaps(&seconds));
-        let mut usable = within.clone();
-        usable.retain(|it| is_usable(it) && has_tables(it));
+        let mut usable = part.segments.clone();
+        usable.retain(|it| it.times.overlaps(&seconds) && is_usable(it) && has_tables(it));
         if usable.is_empty() {
             return Ok(Err(unused()));
         }
-        let (all, is_within) =
-            (part.all_segments(), |it: &IndexedBlock| it.times.overlaps(&seconds));
-        let blocks =
-            sources.segments()?.visible(sources.tenant(), &all, &within, &is_within).await?;
-        let spans: u64 = blocks.iter().map(|it| it.block.meta.total_spans).sum();
-        let row_groups: u64 = blocks.iter().map(|it| u64::from(it.block.meta.row_groups)).sum();
         let demand = &|longest_nanos| query.demand(longest_nanos);
         let unweighted = discarded.map(|it| it.unweighted.clone()).unwrap_or_default();
-        let scan = Self::of(
-            Planning { sources, part, seconds, required, unweighted, demand },
-            usable,
-            spans,
-        )
-        .await?;
+        let planning = Planning { sources, part, seconds, required, unweighted, demand };
+        let scan = Self::of(&planning, &usable).await?;
         if !scan.is_useful() {
             return Ok(Err(scan.pages.obstacle.map_or_else(unused, |it| format!("none: {it}"))));
         }
         let rows: u64 = scan.segments.iter().map(CoveredSegment::rows).sum();
         let of_aggregated = scan.spared_spans - scan.pages.spared_spans;
-        let scanned = (spans + scan.pages.left_spans)
+        let scanned = (scan.spans + scan.pages.left_spans)
             .saturating_sub(of_aggregated + scan.pages.offered_spans);
         let cost = scanned + rows + scan.pages.cost;
-        let stride = sample.map_or(1, |sample| sample.stride_for(row_groups));
-        let is_cheaper = stride == 1 || cost <= spans / stride;
+        let stride = sample.map_or(1, |sample| sample.stride_for(scan.row_groups));
+        let is_cheaper = stride == 1 || cost <= scan.spans / stride;
         Ok(is_cheaper.then_some(scan).ok_or_else(unused))
     }
 
-    /// Plans the tables of a SQL scan over `window`. Returns None if they save nothing. Cost: two rounds
-    /// of requests for sections that are not cached. Errors: those of index segments.
+    /// Plans the tables of a SQL scan over `window`. Returns None if they save nothing. Cost and errors:
+    /// see [`plan`](Self::plan).
     pub async fn plan_rows(
         sources: &SourceSet,
         part: &IndexedPart,
@@ -158,38 +147,37 @@ impl TableScan {
         window: Option<Window>,
         required: &Required,
     ) -> Result<Option<Self>> {
-        let (seconds, mut within) = (seconds_of(window), part.segments.clone());
-        within.retain(|it| it.times.overlaps(&seconds));
-        let is_within = |it: &IndexedBlock| it.times.overlaps(&seconds);
-        let blocks =
-            sources.segments()?.visible(sources.tenant(), &[], &within, &is_within).await?;
-        let spans: u64 = blocks.iter().map(|it| it.block.meta.total_spans).sum();
-        within.retain(|it| is_usable(it) && query.fits(it));
-        Self::of(
-            Planning {
-                sources,
-                part,
-                seconds,
-                required,
-                unweighted: Unweighted::default(),
-                demand: &|_| query.demand(),
-            },
-            within,
-            spans,
-        )
-        .await
-        .map(|scan| scan.is_useful().then_some(scan))
+        let seconds = seconds_of(window);
+        let mut usable = part.segments.clone();
+        usable.retain(|it| it.times.overlaps(&seconds) && is_usable(it) && query.fits(it));
+        let demand = &|_: u64| query.demand();
+        let unweighted = Unweighted::default();
+        let planning = Planning { sources, part, seconds, required, unweighted, demand };
+        let scan = Self::of(&planning, &usable).await?;
+        Ok(scan.is_useful().then_some(scan))
     }
 
-    async fn of(
-        planning: Planning<'_>,
-        usable: Vec<Arc<IndexSegment>>,
-        spans: u64,
-    ) -> Result<Self> {
+    async fn of(planning: &Planning<'_>, usable: &[Arc<IndexSegment>]) -> Result<Self> {
+        let Planning { sources, part, seconds, .. } = planning;
+        let mut within = part.segments.clone();
+        within.retain(|it| it.times.overlaps(seconds));
+        let is_within = |it: &IndexedBlock| it.times.overlaps(seconds);
+        // The block lists and the directories of the tables arrive in the same round of requests.
+        let listing = sources.segments()?.visible(sources.tenant(), &[], &within, &is_within);
+        let (blocks, scan) = try_join(listing, Self::choose(planning, usable).boxed()).await?;
+        Ok(Self {
+            spans: blocks.iter().map(|it| it.block.meta.total_spans).sum(),
+            row_groups: blocks.iter().map(|it| u64::from(it.block.meta.row_groups)).sum(),
+            ..scan
+        })
+    }
+
+    /// Chooses the chunks and pages to read from the `usable` segments.
+    async fn choose(planning: &Planning<'_>, usable: &[Arc<IndexSegment>]) -> Result<Self> {
         let (all, demand) = (planning.part.all_segments(), (planning.demand)(0));
         let aggregated = usable.iter().filter(|it| demand.fits(it));
         let covering: Vec<_> =
-            aggregated.map(|it| CoveredSegment::of(&planning, &all, it.clone()).boxed()).collect();
+            aggregated.map(|it| CoveredSegment::of(planning, &all, it.clone()).boxed()).collect();
         let segments: Vec<CoveredSegment> =
             try_join_all(covering).await?.into_iter().flatten().collect();
         let spared_spans: u64 = segments.iter().map(|it| it.spared_spans).sum();
@@ -197,12 +185,12 @@ impl TableScan {
         for (at, own) in segments.iter().enumerate() {
             members.extend(own.directory.members.keys().map(|&serial| (serial, at)));
         }
-        let mut scan = Self { segments, members, spared_spans, spans, ..Self::default() };
-        scan.pages = SpanPages::plan(&planning, &usable, &scan).await?;
+        let mut scan = Self { segments, members, spared_spans, ..Self::default() };
+        scan.pages = SpanPages::plan(planning, usable, &scan).await?;
         if demand.selects_services()
-            && let Some(pages) = SpanPages::in_place_of(&planning, &usable, &scan).boxed().await?
+            && let Some(pages) = SpanPages::in_place_of(planning, usable, &scan).boxed().await?
         {
-            scan = Self { pages, spans, ..Self::default() };
+            scan = Self { pages, ..Self::default() };
         }
         scan.spared_spans += scan.pages.spared_spans;
         Ok(scan)

@@ -397,6 +397,23 @@ fn names_and_counts_over_thirty_days_come_from_the_segments() {
 }
 
 #[test]
+fn a_count_from_rollup_tables_takes_two_round_trips() {
+    let store = Arc::new(InMemory::new());
+    let tenant = TenantId::single();
+    let indexer = Indexer::new(store.clone(), Habits::TINY);
+    wait(async {
+        let spans = spans_of(FIRST_SECOND + 901, None);
+        indexer.write(&tenant, BlockId::random(), spans, ColumnPolicy::BLOCK).await;
+        indexer.run_indexing(&tenant).await;
+    });
+    let query = Query::Metrics("{ } | count_over_time() by (resource.service.name)");
+    let cost = cost(store, query, (FIRST_SECOND, FIRST_SECOND + 3600));
+    assert_eq!((cost.found, cost.blocks), (2 * TRACES, 0), "{cost:?}");
+    // The block list with the directory of the tables, and then their chunks.
+    assert_eq!(cost.query.chain.len(), 2, "{cost:?}");
+}
+
+#[test]
 fn four_workers_share_a_scan_of_everything_evenly() {
     let (store, tenant) = (Arc::new(InMemory::new()), TenantId::single());
     let indexer = Indexer::new(store.clone(), Habits::PLAIN);
