@@ -255,7 +255,7 @@ impl BlockReader {
 
     fn cached_page(&self, number: usize) -> Option<Buffer> {
         let (cache, block) = self.pages.as_ref()?;
-        let page = cache.get(&page_key(*block, number))?;
+        let page = cache.page(&page_key(*block, number))?;
         Some(page.as_primitive_opt::<UInt8Type>()?.values().inner().clone())
     }
 
@@ -273,7 +273,7 @@ impl BlockReader {
         }
         let page = Buffer::from(page);
         if let Some((cache, block)) = &self.pages {
-            cache.insert(
+            cache.insert_page(
                 page_key(*block, number),
                 Arc::new(UInt8Array::new(page.clone().into(), None)),
             );
