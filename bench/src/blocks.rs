@@ -27,19 +27,35 @@ pub(super) fn live_blocks(folder: &Path) -> Result<Blocks> {
     let mut sum = Blocks::default();
     for tenant in entries(folder) {
         for block in live_blocks_of(&tenant)? {
-            let bytes: u64 = entries(&block.folder)
-                .iter()
-                .filter_map(|file| fs::metadata(file).ok())
-                .map(|meta| meta.len())
-                .sum();
             sum = Blocks {
                 count: sum.count + 1,
                 spans: sum.spans + block.spans,
-                bytes: sum.bytes + bytes,
+                bytes: sum.bytes + bytes_below(&block.folder),
             };
         }
     }
     Ok(sum)
+}
+
+/// Works like [`live_blocks`], but also takes the data directory of VictoriaTraces. Each of its daily
+/// partitions counts as a block.
+pub(super) fn stored_by_any_server(folder: &Path) -> Result<Blocks> {
+    let partitions = folder.join("partitions");
+    if !partitions.is_dir() {
+        return live_blocks(folder);
+    }
+    let count = entries(&partitions).len() as u64;
+    Ok(Blocks { count, spans: 0, bytes: bytes_below(&partitions) })
+}
+
+fn bytes_below(folder: &Path) -> u64 {
+    let bytes_of = |path: &PathBuf| match fs::symlink_metadata(path) {
+        Ok(meta) if meta.is_dir() => bytes_below(path),
+        Ok(meta) => meta.len(),
+        // A merge may have deleted the file after the folder was listed.
+        Err(_) => 0,
+    };
+    entries(folder).iter().map(bytes_of).sum()
 }
 
 /// A block on local disk.
@@ -118,6 +134,17 @@ mod tests {
             json!({ "startTime": "1970-01-01T00:01:05Z", "endTime": "1970-01-01T00:01:08Z" });
         fs::write(folder.join(META_NAME), meta.to_string()).unwrap();
         assert_eq!(seconds_of_blocks(dir.path()).unwrap(), Some((65, 69)));
+    }
+
+    #[test]
+    fn partitions_count_with_all_their_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let day = dir.path().join("partitions/20270110");
+        fs::create_dir_all(day.join("datadb/part")).unwrap();
+        fs::write(day.join("parts.json"), [0; 10]).unwrap();
+        fs::write(day.join("datadb/part/values.bin"), [0; 100]).unwrap();
+        let expected = Blocks { count: 1, spans: 0, bytes: 110 };
+        assert_eq!(stored_by_any_server(dir.path()).unwrap(), expected);
     }
 
     #[test]

@@ -65,8 +65,8 @@ pub(super) struct Arguments {
 }
 
 /// A question of `docs/bench-queries.txt`. Its line has the form `search START END LIMIT QUERY`,
-/// `metrics START END STEP QUERY`, `values START END ATTRIBUTE`, `tags START END` or `trace ID`. A
-/// time can also be `now`, or `0` for none.
+/// `metrics START END STEP QUERY`, `values START END ATTRIBUTE`, `tags START END [QUERY]` or
+/// `trace ID`. A time can also be `now`, or `0` for none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Question {
     pub(super) path: String,
@@ -95,10 +95,15 @@ fn parse_question(line: &str) -> Option<Question> {
         return Some(Question { path, parameters: Vec::new(), text: line.to_owned() });
     }
     if kind == "tags" {
-        let (start, end) = rest.split_once(' ')?;
-        let parameters = vec![("start", start.to_owned()), ("end", end.to_owned())];
-        let (path, text) = ("/api/v2/search/tags".to_owned(), "names of attributes".to_owned());
-        return Some(Question { path, parameters, text });
+        let mut parts = rest.splitn(3, ' ');
+        let mut parameters =
+            vec![("start", parts.next()?.to_owned()), ("end", parts.next()?.to_owned())];
+        let mut text = "names of attributes".to_owned();
+        if let Some(query) = parts.next() {
+            parameters.push(("q", query.to_owned()));
+            text = format!("{text} in {query}");
+        }
+        return Some(Question { path: "/api/v2/search/tags".to_owned(), parameters, text });
     }
     if kind == "values" {
         let (start, rest) = rest.split_once(' ')?;

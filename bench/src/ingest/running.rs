@@ -15,7 +15,7 @@ use skein_cli::{child, http::Api, otlp::Sender};
 use super::{first_tenant, rounds::Input, send, senders};
 use crate::{
     IDLE_PERIOD, SETTLE_MAX,
-    blocks::{Blocks, live_blocks},
+    blocks::{Blocks, stored_by_any_server},
 };
 
 /// A server counts as idle while it uses less than this share of a core. Some servers poll a lot.
@@ -53,7 +53,7 @@ impl Running {
             if !blocks.is_dir() {
                 return Err(Error::invalid(format!("{} is not a directory", blocks.display())));
             }
-            if live_blocks(blocks)?.count > 0 {
+            if stored_by_any_server(blocks)?.count > 0 {
                 return Err(Error::invalid(format!(
                     "{} already contains blocks; start that server on an empty directory",
                     blocks.display()
@@ -61,7 +61,7 @@ impl Running {
             }
         }
         let api = Api::new(url, first_tenant(tenants))?;
-        api.get("/ready", &[], "*/*").await?;
+        api.get("/api/echo", &[], "*/*").await?;
         let endpoint = match endpoint {
             Some(endpoint) => endpoint.to_owned(),
             None => api.receiver().await?.map_or_else(|| api.usual_receiver(), Ok)?,
@@ -123,7 +123,7 @@ impl Running {
         Ok(Reading {
             seconds: watch.seconds(),
             cpu_micros: self.pid.map(child::cpu_micros).transpose()?,
-            blocks: self.blocks.as_deref().map(live_blocks).transpose()?,
+            blocks: self.blocks.as_deref().map(stored_by_any_server).transpose()?,
         })
     }
 
