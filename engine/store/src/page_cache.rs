@@ -47,13 +47,21 @@ fn without_waiting(path: &Path, ranges: &[Range<u64>]) -> Option<Vec<Bytes>> {
 
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let file = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
-    let read = |range: &Range<u64>| {
-        let mut bytes = vec![0; (range.end - range.start) as usize];
+    let mut found = Vec::with_capacity(ranges.len());
+    // Most columns of a wide row group are so small that a system call costs more than their copy.
+    for adjacent in ranges.chunk_by(|one, next| one.end == next.start) {
+        let start = adjacent.first()?.start;
+        let place = |offset: u64| (offset - start) as usize;
+        let mut bytes = vec![0; place(adjacent.last()?.end)];
         let into = &mut [IoSliceMut::new(&mut bytes)];
-        let count = preadv2(&file, into, range.start, ReadWriteFlags::NOWAIT).ok()?;
-        (count == bytes.len()).then(|| Bytes::from(bytes))
-    };
-    ranges.iter().map(read).collect()
+        if preadv2(&file, into, start, ReadWriteFlags::NOWAIT).ok()? != bytes.len() {
+            return None;
+        }
+        let bytes = Bytes::from(bytes);
+        found
+            .extend(adjacent.iter().map(|range| bytes.slice(place(range.start)..place(range.end))));
+    }
+    Some(found)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -85,8 +93,10 @@ mod tests {
         let into = &mut [std::io::IoSliceMut::new(&mut byte)];
         let probe = opened.and_then(|opened| preadv2(&opened, into, 0, ReadWriteFlags::NOWAIT));
         // Some file systems, such as tmpfs, never read without waiting.
-        let expected = probe.is_ok().then(|| vec![Bytes::from("01"), Bytes::from("789")]);
-        assert_eq!(read_ranges(file.path(), &[0..2, 7..10]).await, expected);
+        let parts = ["01", "789", "2", "345", "6", "56"].map(Bytes::from);
+        let expected = probe.is_ok().then(|| parts.to_vec());
+        let ranges = [0..2, 7..10, 2..3, 3..6, 6..7, 5..7];
+        assert_eq!(read_ranges(file.path(), &ranges).await, expected);
     }
 
     #[tokio::test]
