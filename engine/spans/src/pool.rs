@@ -151,8 +151,10 @@ impl Pool {
             return snapshot.clone();
         }
         let offsets = OffsetBuffer::new(ScalarBuffer::from(self.offsets.clone()));
-        let snapshot =
-            Arc::new(StringArray::new(offsets, Buffer::from_slice_ref(&self.bytes), None));
+        // Arrow's own buffers are aligned, which makes their allocation several times as slow. A
+        // snapshot of a head block may copy thousands of small pools.
+        let bytes = Buffer::from_vec(self.bytes.clone());
+        let snapshot = Arc::new(StringArray::new(offsets, bytes, None));
         self.snapshot = Some(snapshot.clone());
         snapshot
     }
