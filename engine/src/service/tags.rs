@@ -100,6 +100,10 @@ impl Lookup<'_> {
         // with as many at the same time as possible.
         let depth = depth_for(&unread, 1, || usize::MAX);
         let known = Arc::new(KnownColumns::default());
+        if self.field.is_none() {
+            // Span tables and earlier scan batches have found the usual names, whose columns are the largest.
+            unread.iter().for_each(|source| known.add_found(found, source.schema()));
+        }
         let read = Arc::new(ReadGroup {
             sources: unread,
             hidden,
@@ -338,7 +342,7 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
 fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<()> {
     let source = frame.source();
     for (at, field) in source.schema().attributes.iter().enumerate() {
-        if frame.presence(at as u32).is_some_and(|present| (present & rows).count_set_bits() > 0) {
+        if frame.presence(at as u32).is_some_and(|present| intersect(present, rows)) {
             found.add((SPAN, field.column.key.to_string()));
         }
     }
@@ -370,6 +374,13 @@ fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<
         keys.into_iter().for_each(|key| found.add((scope, key.into())));
     }
     Ok(())
+}
+
+/// Returns true if a bit is set in both.
+fn intersect(one: &BooleanBuffer, other: &BooleanBuffer) -> bool {
+    let one = one.bit_chunks();
+    let other = other.bit_chunks();
+    one.iter_padded().zip(other.iter_padded()).any(|(one, other)| one & other != 0)
 }
 
 /// Adds the values that `field` has in `rows`.
