@@ -84,6 +84,11 @@ impl Levels {
         }
     }
 
+    /// Returns the rows that have a value, for a nullable column without lists.
+    pub(super) fn into_present(self) -> Bits {
+        self.present
+    }
+
     /// Returns the levels of the whole column. As many entries have a value as [`take`](Self::take)
     /// has counted. The functions that unpack values rely on this. Errors: corrupt lists.
     pub(super) fn finish(self) -> Result<Entries> {

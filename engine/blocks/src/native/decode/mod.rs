@@ -343,7 +343,7 @@ pub fn presence(pages: &mut dyn PageReader, rows: usize) -> Result<BooleanBuffer
     if left > 0 {
         return Err(other_rows());
     }
-    Ok(levels.finish()?.present.map_or_else(|| BooleanBuffer::new_set(rows), Bits::finish))
+    Ok(levels.into_present().finish())
 }
 
 fn other_rows() -> ParquetError {
