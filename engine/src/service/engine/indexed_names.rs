@@ -84,6 +84,8 @@ impl NamesMetrics {
 struct OpenSegment<'a> {
     segment: &'a IndexSegment,
     listing: Listing,
+    /// True if its section is not read yet, so that `listing` rules out no block.
+    is_deferred: bool,
     /// Its blocks that were neither read nor ruled out. Empty until they are listed.
     blocks: Vec<Arc<IndexedBlock>>,
 }
@@ -170,7 +172,8 @@ impl<'a> IndexedNames<'a> {
     /// Adds the answers of the sections to `found`, and returns the [totals](Self::totals). Cost: one
     /// or two requests per index segment. Errors: those of the index segments, `Exhausted`.
     pub(super) async fn start(&mut self, found: &mut Found) -> Result<ScanStats> {
-        let reading: Vec<_> = self.segments.iter().map(|it| self.open(it).boxed()).collect();
+        let reading: Vec<_> =
+            self.segments.iter().map(|it| self.open_or_defer(it).boxed()).collect();
         let adding = async {
             let (mut opened, mut waiting) =
                 (stream::iter(reading).buffered(SECTIONS_AT_ONCE), Vec::new());
@@ -187,18 +190,29 @@ impl<'a> IndexedNames<'a> {
         Ok(totals)
     }
 
-    async fn open(&self, segment: &'a IndexSegment) -> Result<OpenSegment<'a>> {
-        let listing = match Listing::read(&self.core.segments, self.tenant, segment, self.question)
-            .await
-        {
+    /// With a filter, a section has no certain names. It only shows when all names are found, which is
+    /// rarely the case before the newest segment is read. And that one's span table often leaves few blocks.
+    async fn open_or_defer(&self, segment: &'a IndexSegment) -> Result<OpenSegment<'a>> {
+        let Question { field, scope, is_filtered, .. } = self.question;
+        let is_deferred = is_filtered
+            && field.is_none()
+            && scope.is_none()
+            && segment.span_directory().is_some()
+            && self.segments.last().is_some_and(|newest| newest.id == segment.id);
+        let listing =
+            if is_deferred { Listing::unknown(segment) } else { self.listing_of(segment).await? };
+        Ok(OpenSegment { segment, listing, is_deferred, blocks: Vec::new() })
+    }
+
+    async fn listing_of(&self, segment: &IndexSegment) -> Result<Listing> {
+        match Listing::read(&self.core.segments, self.tenant, segment, self.question).await {
             Err(error) if error.kind() == ErrorKind::Data => {
                 self.core.names_metrics.failures.inc();
                 tracing::warn!(tenant = %self.tenant, %error, "the tag index of an index segment is corrupt; scanning its blocks instead");
-                Listing::unknown(segment)
+                Ok(Listing::unknown(segment))
             }
-            listing => listing?,
-        };
-        Ok(OpenSegment { segment, listing, blocks: Vec::new() })
+            listing => listing,
+        }
     }
 
     /// Returns the next blocks to read, or None if no block can add to `found`. Adds the values that
@@ -232,6 +246,10 @@ impl<'a> IndexedNames<'a> {
             for (open, (values, blocks)) in next.iter_mut().zip(lists) {
                 found.set_origin(origin_of(open.segment));
                 values.into_iter().for_each(|value| found.add(value));
+                if open.is_deferred && blocks.len() > FIRST_SCAN_BATCH_BLOCKS {
+                    open.listing = self.listing_of(open.segment).await?;
+                    open.is_deferred = false;
+                }
                 open.blocks = blocks;
             }
             found.reserve()?;
