@@ -21,7 +21,7 @@
 //!
 //! The counts and answers of incident detection, called baselines here, share the cache. They are exempt from
 //! PC-1, and expire.
-//! The `rows` of SQL scans share it too.
+//! The `rows` of SQL scans share it too. Their entries, and not their keys, record the excluded rows.
 //!
 //! [`Partial::to_batch`]: super::partial::Partial::to_batch
 
@@ -49,7 +49,8 @@ use skein_base::{
 use skein_blocks::native::index::RowGroup;
 use skein_spans::BlockId;
 
-pub use self::rows::RowsSlot;
+use self::rows::RowTraces;
+pub use self::rows::{RowsSlot, TraceRun};
 use super::{batch, compare::HighCardinality, packed::PackedBatch};
 
 /// The most intervals per entry. This is enough for rows of a day in steps of 6 s. The limit is
@@ -121,6 +122,8 @@ enum Grid {
 #[derive(Debug)]
 struct KeptSeries {
     packed: PackedBatch,
+    /// Empty unless the entry has the rows of a SQL scan.
+    traces: RowTraces,
     /// The [age](PartialCache::age_seconds) of the cache at the last use.
     used_seconds: AtomicU64,
 }
@@ -374,7 +377,7 @@ impl PartialCache {
             packed.compress()?;
         }
         self.evict_idle(now);
-        let kept = KeptSeries { packed, used_seconds: now.into() };
+        let kept = KeptSeries { packed, traces: RowTraces::default(), used_seconds: now.into() };
         self.insert(slot.key, Entry::Kept(Arc::new(kept), slot.known));
         Ok(in_query)
     }
@@ -435,7 +438,9 @@ impl Slot {
 fn weight(key: &Key, entry: &Entry) -> u32 {
     let own = match entry {
         Entry::Kept(series, assumed) => {
-            series.packed.memory_bytes() + assumed.as_ref().map_or(0, HighCardinality::memory_bytes)
+            series.packed.memory_bytes()
+                + series.traces.memory_bytes()
+                + assumed.as_ref().map_or(0, HighCardinality::memory_bytes)
         }
         Entry::TooLarge => 0,
         Entry::Baseline(counts) => counts.len(),

@@ -287,6 +287,23 @@ fn a_refresh_sees_late_spans_patches_and_resent_spans() {
 }
 
 #[test]
+fn late_spans_cause_only_their_own_traces_to_be_read_again() {
+    wait(async {
+        let mut shop = Shop::new().await;
+        shop.indexer.run_indexing(&tenant()).await;
+        shop.load(1..200).await;
+        for late in [45..50, 45..52] {
+            shop.receive(late, LATE);
+            for template in &PAGES[..4] {
+                let (_, cost) = shop.compare(template, 2..201).await;
+                assert_eq!(cost.row_groups_cached, 3, "{template}");
+            }
+            assert_eq!(shop.compare(REQUESTS, 2..201).await.0, shop.requests(&(2..201)));
+        }
+    });
+}
+
+#[test]
 fn a_refresh_sees_deletions_masks_and_retention() {
     wait(async {
         let mut shop = Shop::new().await;

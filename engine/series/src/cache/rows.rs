@@ -2,10 +2,18 @@
 //!
 //! Rows are larger than series, and a refreshed page uses them often. So that they cannot keep series
 //! out of the cache, they enter only while a quarter of it is free.
+//!
+//! A late span moves its trace to a merged source, so the row group excludes one more trace. An entry
+//! that knows the trace of each row stays valid: a look-up drops the rows of such traces.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
+use arrow::{
+    array::{BooleanArray, BooleanBufferBuilder},
+    compute::filter_record_batch,
+    datatypes::SchemaRef,
+    record_batch::RecordBatch,
+};
 use skein_base::error::Result;
 
 use super::{Entry, Grid, KeptSeries, Key, PartialCache, QueriedGroup, UNCOMPRESSED_PART};
@@ -16,37 +24,102 @@ const RESERVED_PART: u64 = 4;
 
 /// The place in the cache for the rows of one scan in one row group.
 #[derive(Debug)]
-pub struct RowsSlot(Key);
+pub struct RowsSlot {
+    key: Key,
+    /// See [`QueriedGroup::excluded`].
+    excluded: Vec<(u32, u32)>,
+    excludes_whole_traces: bool,
+}
 
 impl RowsSlot {
     /// Returns the place for the rows of `queried`. `shape` must have all else that they depend on (PC-1).
-    pub fn new(queried: QueriedGroup<'_>, shape: &str) -> Self {
-        Self(Key {
+    /// `excludes_whole_traces` is false if `queried` leaves out only some spans of a trace.
+    pub fn new(queried: QueriedGroup<'_>, shape: &str, excludes_whole_traces: bool) -> Self {
+        let key = Key {
             shape: shape.into(),
             grid: Grid::Rows,
             origin: Some(queried.origin),
             group: queried.group as u32,
-            excluded: queried.excluded.into(),
-        })
+            excluded: Box::default(),
+        };
+        Self { key, excluded: queried.excluded, excludes_whole_traces }
+    }
+
+    /// Returns true if one excluded range contains the spans from `start` to before `end`.
+    fn excludes(&self, start: u32, end: u32) -> bool {
+        let at = self.excluded.partition_point(|range| range.1 < end);
+        self.excluded.get(at).is_some_and(|range| range.0 <= start)
+    }
+
+    /// Returns true if an entry has all rows that this slot needs, and can tell them from the others.
+    fn is_served_by(&self, entry: &RowTraces) -> bool {
+        entry.excluded == self.excluded
+            || (entry.runs.is_some()
+                && self.excludes_whole_traces
+                && entry.excluded.iter().all(|&(start, end)| self.excludes(start, end)))
+    }
+
+    /// Drops the rows of the traces that are excluded here, but were not when `entry` was stored.
+    fn narrow(&self, rows: RecordBatch, entry: &RowTraces) -> Result<RecordBatch> {
+        let Some(runs) = entry.runs.as_ref().filter(|_| entry.excluded != self.excluded) else {
+            return Ok(rows);
+        };
+        let mut kept = BooleanBufferBuilder::new(rows.num_rows());
+        for run in runs {
+            kept.append_n(run.rows as usize, !self.excludes(run.first_span, run.first_span + 1));
+        }
+        Ok(filter_record_batch(&rows, &BooleanArray::new(kept.finish(), None))?)
+    }
+}
+
+/// Consecutive rows that depend on one trace alone.
+#[derive(Debug, Clone, Copy)]
+pub struct TraceRun {
+    /// The position of the trace's first span in the row group.
+    pub first_span: u32,
+    /// The number of rows.
+    pub rows: u32,
+}
+
+/// The traces from which the rows of an entry were computed.
+#[derive(Debug, Default)]
+pub(super) struct RowTraces {
+    excluded: Vec<(u32, u32)>,
+    /// They cover all rows, in order. None if the trace of a row is unknown.
+    runs: Option<Box<[TraceRun]>>,
+}
+
+impl RowTraces {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.excluded) + self.runs.as_deref().map_or(0, size_of_val)
     }
 }
 
 impl PartialCache {
-    /// Returns the rows in `slot`, which have `schema`. Errors: `Internal`.
+    /// Returns the rows in `slot`, which have `schema`. Their dictionaries and views may still have the
+    /// texts of excluded traces. Errors: `Internal`.
     pub fn rows(&self, slot: &RowsSlot, schema: SchemaRef) -> Result<Option<RecordBatch>> {
-        let Some(Entry::Kept(rows, _)) = self.entries.get(&slot.0) else {
+        let Some(Entry::Kept(entry, _)) = self.entries.get(&slot.key) else {
             self.entries.count(false);
             return Ok(None);
         };
-        self.entries.count(true);
-        rows.used_seconds.store(self.age_seconds(), Relaxed);
-        rows.packed.unpack(&RecordBatch::new_empty(schema)).map(Some)
+        let is_hit = slot.is_served_by(&entry.traces);
+        self.entries.count(is_hit);
+        if !is_hit {
+            // It would keep out the rows that the scan reads now.
+            self.entries.invalidate(&slot.key);
+            return Ok(None);
+        }
+        entry.used_seconds.store(self.age_seconds(), Relaxed);
+        let rows = entry.packed.unpack(&RecordBatch::new_empty(schema))?;
+        slot.narrow(rows, &entry.traces).map(Some)
     }
 
     /// Returns true if rows of about `bytes` are worth packing for `slot`. May evict idle entries.
     pub fn admits_rows(&self, slot: &RowsSlot, bytes: usize) -> bool {
         // The entry says that the rows were too large, or another scan has just stored them.
-        if bytes as u64 > self.bytes_max / UNCOMPRESSED_PART || self.entries.contains_key(&slot.0) {
+        if bytes as u64 > self.bytes_max / UNCOMPRESSED_PART || self.entries.contains_key(&slot.key)
+        {
             return false;
         }
         let full_bytes = self.bytes_max - self.bytes_max / RESERVED_PART;
@@ -57,15 +130,22 @@ impl PartialCache {
     }
 
     /// Stores a copy of `rows` if it is not too large. The copy shares their dictionaries and the texts
-    /// of their views, so these must not hold the memory of a query. Errors: `Internal`.
-    pub fn put_rows(&self, slot: RowsSlot, rows: &RecordBatch) -> Result<()> {
+    /// of their views, so these must not hold the memory of a query. `runs` must cover all rows.
+    /// Without them, the entry serves only scans with the same excluded rows. Errors: `Internal`.
+    pub fn put_rows(
+        &self,
+        slot: RowsSlot,
+        rows: &RecordBatch,
+        runs: Option<Vec<TraceRun>>,
+    ) -> Result<()> {
         let mut packed = PackedBatch::of(rows, &RecordBatch::new_empty(rows.schema()))?;
         // A scan reserves the memory of the rows that it unpacks, so their number needs no limit.
         if self.should_compress(&packed, 0) {
             packed.compress()?;
         }
-        let kept = KeptSeries { packed, used_seconds: self.age_seconds().into() };
-        self.insert(slot.0, Entry::Kept(Arc::new(kept), None));
+        let traces = RowTraces { excluded: slot.excluded, runs: runs.map(Vec::into_boxed_slice) };
+        let kept = KeptSeries { packed, traces, used_seconds: self.age_seconds().into() };
+        self.insert(slot.key, Entry::Kept(Arc::new(kept), None));
         Ok(())
     }
 }
@@ -96,8 +176,13 @@ mod tests {
     };
 
     fn slot(group: usize) -> RowsSlot {
+        slot_without(group, &[], true)
+    }
+
+    fn slot_without(group: usize, excluded: &[(u32, u32)], are_traces: bool) -> RowsSlot {
         let origin = Origin::Block(BlockId(uuid::Uuid::nil()));
-        RowsSlot::new(QueriedGroup { origin, group, rows: &ROWS, excluded: Vec::new() }, "scan")
+        let queried = QueriedGroup { origin, group, rows: &ROWS, excluded: excluded.to_vec() };
+        RowsSlot::new(queried, "scan", are_traces)
     }
 
     /// Returns numbers that cannot be compressed.
@@ -131,9 +216,35 @@ mod tests {
         for rows in [0, 1, 5, 4_000] {
             let batch = of_all_types(rows);
             assert_eq!(cache.rows(&slot(rows), batch.schema()).unwrap(), None);
-            cache.put_rows(slot(rows), &batch).unwrap();
+            cache.put_rows(slot(rows), &batch, None).unwrap();
             assert_eq!(cache.rows(&slot(rows), batch.schema()).unwrap(), Some(batch));
         }
+    }
+
+    #[test]
+    fn an_entry_serves_scans_that_exclude_more_whole_traces() {
+        let batch_of = |numbers: &[i64]| {
+            let column: ArrayRef = Arc::new(Int64Array::from(numbers.to_vec()));
+            RecordBatch::try_from_iter([("span", column)]).unwrap()
+        };
+        // The traces have the spans 0..2, 2..4, 4..7 and 7..10. A row has the number of its span.
+        let stored = batch_of(&[0, 1, 5, 7, 9]);
+        let runs = [(0, 2), (4, 1), (7, 2)].map(|(first_span, rows)| TraceRun { first_span, rows });
+        let look_up = |has_runs: bool, excluded: &[(u32, u32)], are_traces: bool| {
+            let cache = PartialCache::new(1 << 20);
+            let runs = has_runs.then(|| runs.to_vec());
+            cache.put_rows(slot_without(0, &[(2, 4)], true), &stored, runs).unwrap();
+            let slot = slot_without(0, excluded, are_traces);
+            let found = cache.rows(&slot, stored.schema()).unwrap();
+            assert_eq!(cache.admits_rows(&slot, 40), found.is_none(), "{excluded:?}");
+            found
+        };
+        assert_eq!(look_up(true, &[(2, 4), (4, 7)], true), Some(batch_of(&[0, 1, 7, 9])));
+        assert_eq!(look_up(true, &[(0, 4), (7, 10)], true), Some(batch_of(&[5])));
+        assert_eq!(look_up(true, &[(4, 7)], true), None, "a trace is no longer excluded");
+        assert_eq!(look_up(true, &[(2, 4), (5, 6)], false), None, "a part of a trace");
+        assert_eq!(look_up(false, &[(2, 7)], true), None, "the traces of the rows are unknown");
+        assert_eq!(look_up(false, &[(2, 4)], true), Some(stored.clone()));
     }
 
     #[test]
@@ -143,7 +254,7 @@ mod tests {
         let batch = noise(4_000);
         for group in 0..100 {
             if cache.admits_rows(&slot(group), 32_000) {
-                cache.put_rows(slot(group), &batch).unwrap();
+                cache.put_rows(slot(group), &batch, None).unwrap();
             }
         }
         let least = bytes_max / 4 * 3;
@@ -158,7 +269,7 @@ mod tests {
         let batch = noise(20_000);
         assert!(!cache.admits_rows(&slot(0), 1 << 19));
         assert!(cache.admits_rows(&slot(0), 160_000));
-        cache.put_rows(slot(0), &batch).unwrap();
+        cache.put_rows(slot(0), &batch, None).unwrap();
         assert_eq!(cache.rows(&slot(0), batch.schema()).unwrap(), None);
         assert!(!cache.admits_rows(&slot(0), 160_000));
     }

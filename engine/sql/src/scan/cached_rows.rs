@@ -1,10 +1,10 @@
 //! Keeps the rows of a scan in the [`PartialCache`], by row group, so that a refreshed page or rule
-//! reads only the row groups that are new, changed, or cut by its time range.
+//! reads only the row groups that are new, or cut by its time range.
 //!
 //! The rest of the plan gets the same rows in the same order, and runs as always. The key has the row
-//! group with its excluded rows, and each setting of the scan that can change its rows there. A window
-//! that contains the row group changes none, and neither does a condition that its statistics prove.
-//! So the key stays the same while a time range moves.
+//! group, and each setting of the scan that can change its rows there. A window that contains the row
+//! group changes none, and neither does a condition that its statistics prove. So the key stays the same
+//! while a time range moves. Late spans only exclude more traces, whose rows the cache drops.
 //!
 //! Only scans of a time range are cached, and only results that are much smaller than their spans.
 
@@ -12,14 +12,14 @@ use arrow::{
     array::ArrayRef,
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use skein_base::{error::Result, memory::Reservation};
 use skein_eval::active::cuts;
 use skein_plan::{
     cached_groups::{cache_of, queried_group},
     scan::{Partition, ScanWork},
 };
-use skein_series::cache::{PartialCache, RowsSlot};
+use skein_series::cache::{PartialCache, QueriedGroup, RowsSlot, TraceRun};
 use skein_source::{SourceRef, set::ScanUnit, stats::ScanMetrics};
 use skein_spans::TraceId;
 
@@ -69,7 +69,9 @@ impl<'a> CachedRows<'a> {
         }
         Ok(queried_group(&scan.sources, unit, source).and_then(|queried| {
             let bytes_max = queried.rows.rows as usize * BYTES_PER_SPAN_MAX + SMALL_BYTES;
-            let slot = RowsSlot::new(queried, &shape_of(scan, source, unit.group, choice)?);
+            let shape = shape_of(scan, source, unit.group, choice)?;
+            let are_traces = excludes_whole_traces(&queried, source);
+            let slot = RowsSlot::new(queried, &shape, are_traces);
             Some(Self { scan, cache, slot, bytes_max })
         }))
     }
@@ -83,31 +85,77 @@ impl<'a> CachedRows<'a> {
         partition: &Partition,
     ) -> Result<Option<RecordBatch>> {
         let Some(entry) = entry else { return read.await };
-        let schema = schema_of(&entry.scan.columns);
-        if let Some(rows) = entry.cache.rows(&entry.slot, schema.clone())? {
-            metrics.row_group_cached();
-            let memory = Reservation::new("rows of a SQL scan", partition.pool());
-            return (rows.num_rows() > 0).then(|| memory.attach(rows)).transpose();
+        if let Some(rows) = entry.look_up(metrics, partition)? {
+            return Ok(Some(rows).filter(|it| it.num_rows() > 0));
         }
         let rows = read.await?;
-        if partition.metrics.snapshot().spans <= STORED_SPANS_MAX {
-            entry.store(rows.clone().unwrap_or_else(|| RecordBatch::new_empty(schema)))?;
-        }
+        entry.store(rows.as_ref(), None, partition)?;
         Ok(rows)
     }
 
-    fn store(self, rows: RecordBatch) -> Result<()> {
+    /// Works like [`or_read`](Self::or_read) for a scan in which each row depends on one trace alone.
+    /// Its entry stays valid when the row group excludes more traces.
+    pub(super) async fn or_read_by_trace(
+        self,
+        unit: ScanUnit,
+        partition: &Partition,
+    ) -> Result<Option<RecordBatch>> {
+        let metrics = &*partition.metrics;
+        if let Some(rows) = self.look_up(metrics, partition)? {
+            return Ok(Some(rows).filter(|it| it.num_rows() > 0));
+        }
+        let (rows, runs) = self.scan.rows_by_trace(unit, metrics, partition.pool()).boxed().await?;
+        self.store(rows.as_ref(), runs, partition)?;
+        Ok(rows)
+    }
+
+    /// Returns None on a miss.
+    fn look_up(&self, metrics: &ScanMetrics, partition: &Partition) -> Result<Option<RecordBatch>> {
+        let Some(mut rows) = self.cache.rows(&self.slot, schema_of(&self.scan.columns))? else {
+            return Ok(None);
+        };
+        metrics.row_group_cached();
+        // The entry may be older than a deletion, and Arrow would send the texts of its traces along.
+        if !self.scan.sources.deletions().is_empty() {
+            rows = with_own_texts(&rows)?;
+        }
+        Reservation::new("rows of a SQL scan", partition.pool()).attach(rows).map(Some)
+    }
+
+    fn store(
+        self,
+        rows: Option<&RecordBatch>,
+        runs: Option<Vec<TraceRun>>,
+        partition: &Partition,
+    ) -> Result<()> {
+        if partition.metrics.snapshot().spans > STORED_SPANS_MAX {
+            return Ok(());
+        }
+        let empty = || RecordBatch::new_empty(schema_of(&self.scan.columns));
+        let rows = rows.cloned().unwrap_or_else(empty);
         let bytes = Repeats::Views.batch_bytes(&rows);
         if bytes > self.bytes_max || !self.cache.admits_rows(&self.slot, bytes) {
             return Ok(());
         }
         // Shared texts may hold the memory of this query, or be those of a trace that is deleted later.
-        let columns: Vec<ArrayRef> =
-            rows.columns().iter().map(only_own_texts).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-        let own = RecordBatch::try_new_with_options(rows.schema(), columns, &options)?;
-        self.cache.put_rows(self.slot, &own)
+        self.cache.put_rows(self.slot, &with_own_texts(&rows)?, runs)
     }
+}
+
+fn with_own_texts(rows: &RecordBatch) -> Result<RecordBatch> {
+    let columns: Vec<ArrayRef> =
+        rows.columns().iter().map(only_own_texts).collect::<Result<_>>()?;
+    let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+    Ok(RecordBatch::try_new_with_options(rows.schema(), columns, &options)?)
+}
+
+/// Returns false if `queried` leaves out only some spans of a trace, as it does for duplicates.
+fn excludes_whole_traces(queried: &QueriedGroup<'_>, source: &SourceRef) -> bool {
+    let is_boundary = |own: u32| {
+        let row = queried.rows.first_row as usize + own as usize;
+        source.traces().traces_in(row..row).is_some()
+    };
+    queried.excluded.iter().all(|&(start, end)| is_boundary(start) && is_boundary(end))
 }
 
 /// Returns true if `scan` reads all of a time range, and has few columns.

@@ -161,7 +161,13 @@ impl SqlScan {
     ) -> Result<Option<FoundRows>> {
         stop::check()?;
         let (metrics, pool) = (&*partition.metrics, partition.pool());
-        let entry = CachedRows::of(self, unit, RowChoice::default()).await?;
+        let mut entry = CachedRows::of(self, unit, RowChoice::default()).await?;
+        // Calls are thinned out across traces.
+        let has_calls = matches!(self.rows, SpanRows::Calls | SpanRows::PeerCalls);
+        if let Some(entry) = entry.take_if(|_| !has_calls) {
+            let batch = entry.or_read_by_trace(unit, partition).await?;
+            return Ok(batch.map(|batch| FoundRows { batch, later: None, ranks: Vec::new() }));
+        }
         if entry.is_some() || self.rows == SpanRows::PeerCalls {
             let read = match self.rows {
                 SpanRows::PeerCalls => peer_calls(self, unit, metrics, pool).boxed(),

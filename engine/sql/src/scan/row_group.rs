@@ -3,6 +3,7 @@
 use arrow::{buffer::BooleanBuffer, record_batch::RecordBatch};
 use skein_base::{error::Result, memory::Pool, stop};
 use skein_eval::Frame;
+use skein_series::cache::TraceRun;
 use skein_source::{
     set::ScanUnit,
     stats::{Pruned, ScanMetrics},
@@ -13,7 +14,7 @@ use super::{SqlScan, bits_of, filtering::load, rows_of_traces};
 use crate::{
     columns::{Selection, schema_of},
     dependencies::thinned,
-    groups::Groups,
+    groups::{Groups, Traces},
 };
 
 impl SqlScan {
@@ -29,6 +30,25 @@ impl SqlScan {
             return Ok(None);
         };
         self.rows_in_frame(&mut frame, unit.group, &active, metrics, pool).await
+    }
+
+    /// Works like [`rows_in_group`](Self::rows_in_group) for a scan of anything but calls. Also
+    /// returns the trace of each row, if it is known.
+    pub(super) async fn rows_by_trace(
+        &self,
+        unit: ScanUnit,
+        metrics: &ScanMetrics,
+        pool: &Pool,
+    ) -> Result<(Option<RecordBatch>, Option<Vec<TraceRun>>)> {
+        let Some((mut frame, active)) = self.open_group(unit, &[], metrics, pool).await? else {
+            return Ok((None, Some(Vec::new())));
+        };
+        let Some(selected) = self.load_passing(&mut frame, unit.group, &active, metrics).await?
+        else {
+            return Ok((None, Some(Vec::new())));
+        };
+        let rows = self.batch(&frame, unit.group, &selected, &schema_of(&self.columns), pool)?;
+        Ok((Some(rows), runs_of(&frame, unit.group, &selected)))
     }
 
     /// Works like [`rows_in_group`](Self::rows_in_group) for a scan of only the trace ids of spans,
@@ -115,4 +135,22 @@ impl SqlScan {
         load(frame, &self.columns, &selected, metrics).await?;
         Ok(Some(selected))
     }
+}
+
+/// Divides the `selected` rows by trace. Returns None unless they are in the order of their traces.
+fn runs_of(frame: &Frame, group: usize, selected: &Selection) -> Option<Vec<TraceRun>> {
+    let traces = Traces::of(frame, group).ok()?;
+    let mut runs = Vec::new();
+    let mut done = 0;
+    for trace in traces.rows() {
+        let rows = selected.spans.as_ref().map_or(trace.len(), |spans| {
+            let left = spans.values()[done..].iter();
+            left.take_while(|&&span| trace.contains(&(span as usize))).count()
+        });
+        if rows > 0 {
+            runs.push(TraceRun { first_span: trace.start as u32, rows: rows as u32 });
+            done += rows;
+        }
+    }
+    (done == selected.len(frame.len())).then_some(runs)
 }
