@@ -19,6 +19,9 @@ use skein_spans::otlp::wire::{read_varint, write_varint};
 const VERSION: u8 = 1;
 /// The first byte if some count is not whole. Then all counts are in [parts](PARTS).
 const VERSION_WITH_FRACTIONS: u8 = 2;
+/// The bytes before the first bucket, and the fewest of a bucket.
+const HEAD_BYTES: usize = 17;
+const BUCKET_BYTES_MIN: usize = 2;
 /// A number of weight 1 counts as this many parts.
 const PARTS: u64 = 1 << 12;
 /// The key from which the distance of the first bucket counts. No bucket has this key.
@@ -57,22 +60,11 @@ impl Sketch {
     /// Counts all numbers of an encoded sketch. Returns None if `bytes` are no sketch. Then some of
     /// them may have been counted.
     pub(super) fn add_encoded(&mut self, bytes: &[u8]) -> Option<()> {
-        let (unit, rest) = match bytes.split_first()? {
-            (&VERSION, rest) => (PARTS, rest),
-            (&VERSION_WITH_FRACTIONS, rest) => (1, rest),
-            _ => return None,
-        };
-        let (least, rest) = rest.split_first_chunk()?;
-        let (greatest, mut rest) = rest.split_first_chunk()?;
-        self.least = self.least.min(f64::from_le_bytes(*least));
-        self.greatest = self.greatest.max(f64::from_le_bytes(*greatest));
         let was_empty = self.buckets.is_empty();
-        let mut key = BEFORE_ALL_KEYS;
-        while !rest.is_empty() {
-            let distance = u32::try_from(take_varint(&mut rest)?).ok()?;
-            key = key.checked_add_unsigned(distance).filter(|_| distance > 0)?;
-            self.buckets.push((key, take_varint(&mut rest)?.saturating_mul(unit)));
-        }
+        self.buckets.reserve(bytes.len().saturating_sub(HEAD_BYTES) / BUCKET_BYTES_MIN);
+        let (least, greatest) = decode(bytes, |key, count| self.buckets.push((key, count)))?;
+        self.least = self.least.min(least);
+        self.greatest = self.greatest.max(greatest);
         if was_empty {
             self.joined = self.buckets.len();
         }
@@ -86,8 +78,11 @@ impl Sketch {
         self.buckets.first()?;
         let is_whole = self.buckets.iter().all(|(_, count)| count % PARTS == 0);
         let (version, unit) = if is_whole { (VERSION, PARTS) } else { (VERSION_WITH_FRACTIONS, 1) };
-        let mut bytes =
-            [&[version][..], &self.least.to_le_bytes(), &self.greatest.to_le_bytes()].concat();
+        // The first distance takes five bytes, and few others take more than one.
+        let mut bytes = Vec::with_capacity(HEAD_BYTES + 8 + 3 * self.buckets.len());
+        bytes.push(version);
+        bytes.extend_from_slice(&self.least.to_le_bytes());
+        bytes.extend_from_slice(&self.greatest.to_le_bytes());
         let mut before = BEFORE_ALL_KEYS;
         for &(key, count) in &self.buckets {
             write_varint(&mut bytes, key.abs_diff(before).into());
@@ -106,6 +101,11 @@ impl Sketch {
         let found = quantile_of(share, &self.buckets.iter().map(weighted).collect::<Vec<_>>());
         // The middle of a bucket may lie beyond all numbers, for example if they are all the same.
         (!found.is_nan()).then(|| found.max(self.least).min(self.greatest))
+    }
+
+    /// Returns true if nothing has been counted.
+    pub(super) fn is_empty(&self) -> bool {
+        self.buckets.is_empty()
     }
 
     /// Returns the memory of the buckets.
@@ -144,6 +144,30 @@ impl Sketch {
         }
         self.joined = self.buckets.len();
     }
+}
+
+/// Returns true if `bytes` are an encoded sketch.
+pub(super) fn is_sketch(bytes: &[u8]) -> bool {
+    decode(bytes, |_, _| {}).is_some()
+}
+
+/// Calls `visit` with each key and its count in parts, ascending. Returns the least and the greatest
+/// number, or None if `bytes` are no sketch.
+fn decode(bytes: &[u8], mut visit: impl FnMut(i32, u64)) -> Option<(f64, f64)> {
+    let (unit, rest) = match bytes.split_first()? {
+        (&VERSION, rest) => (PARTS, rest),
+        (&VERSION_WITH_FRACTIONS, rest) => (1, rest),
+        _ => return None,
+    };
+    let (least, rest) = rest.split_first_chunk()?;
+    let (greatest, mut rest) = rest.split_first_chunk()?;
+    let mut key = BEFORE_ALL_KEYS;
+    while !rest.is_empty() {
+        let distance = u32::try_from(take_varint(&mut rest)?).ok()?;
+        key = key.checked_add_unsigned(distance).filter(|_| distance > 0)?;
+        visit(key, take_varint(&mut rest)?.saturating_mul(unit));
+    }
+    Some((f64::from_le_bytes(*least), f64::from_le_bytes(*greatest)))
 }
 
 /// Reads a varint and removes it from the start of `bytes`.

@@ -4,7 +4,7 @@
 //! Percentiles of small groups cannot be combined to those of larger groups, but sketches can. So
 //! one pass over the spans gives the percentiles of each minute and those of the whole hour.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use arrow::{
     array::{Array, ArrayRef, AsArray, BooleanArray, LargeBinaryArray},
@@ -20,7 +20,10 @@ use datafusion::{
     },
 };
 
-use crate::{sketch::Sketch, system::documentation};
+use crate::{
+    sketch::{Sketch, is_sketch},
+    system::documentation,
+};
 
 const NAME: &str = "percentile_sketch";
 
@@ -105,10 +108,48 @@ impl AggregateUDFImpl for PercentileSketch {
     }
 }
 
+/// The sketch of one group.
+#[derive(Debug, Default)]
+struct Group {
+    sketch: Sketch,
+    /// If the group has received nothing but one sketch, its bytes, and `sketch` is empty. In the later
+    /// steps of an aggregation most groups do, and need no decoding and encoding.
+    only: Option<Box<[u8]>>,
+}
+
+impl Group {
+    /// Errors: the bytes are no sketch.
+    fn merge(&mut self, bytes: &[u8]) -> Result<()> {
+        if self.only.is_none() && self.sketch.is_empty() && is_sketch(bytes) {
+            self.only = Some(bytes.into());
+            return Ok(());
+        }
+        merge(self.decoded()?, bytes)
+    }
+
+    fn decoded(&mut self) -> Result<&mut Sketch> {
+        if let Some(bytes) = self.only.take() {
+            merge(&mut self.sketch, &bytes)?;
+        }
+        Ok(&mut self.sketch)
+    }
+
+    fn encode(&mut self) -> Option<Cow<'_, [u8]>> {
+        match &self.only {
+            Some(bytes) => Some(Cow::Borrowed(&bytes[..])),
+            None => self.sketch.encode().map(Cow::Owned),
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.sketch.memory_bytes() + self.only.as_ref().map_or(0, |bytes| bytes.len())
+    }
+}
+
 /// The sketches of all groups.
 #[derive(Debug, Default)]
 struct Sketches {
-    groups: Vec<Sketch>,
+    groups: Vec<Group>,
     /// The memory of the buckets of all groups.
     bucket_bytes: usize,
 }
@@ -121,7 +162,7 @@ impl GroupsAccumulator for Sketches {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.groups.resize_with(total_num_groups, Sketch::default);
+        self.groups.resize_with(total_num_groups, Group::default);
         let (numbers, nulls) = (values[0].as_primitive_opt::<Float64Type>(), values[0].nulls());
         let weights = values.get(1).map(|weights| weights.as_primitive::<Float64Type>());
         let is_wanted = |row: usize| {
@@ -130,15 +171,15 @@ impl GroupsAccumulator for Sketches {
                 && filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
         };
         for (row, &group) in group_indices.iter().enumerate().filter(|(row, _)| is_wanted(*row)) {
-            let sketch = &mut self.groups[group];
-            let before = sketch.memory_bytes();
+            let own = &mut self.groups[group];
+            let before = own.memory_bytes();
             match numbers {
                 Some(numbers) => {
-                    sketch.add(numbers.value(row), weights.map_or(1.0, |it| it.value(row)))
+                    own.decoded()?.add(numbers.value(row), weights.map_or(1.0, |it| it.value(row)))
                 }
-                None => merge(sketch, values[0].as_binary::<i64>().value(row))?,
+                None => own.merge(values[0].as_binary::<i64>().value(row))?,
             }
-            self.bucket_bytes += sketch.memory_bytes() - before;
+            self.bucket_bytes = self.bucket_bytes + own.memory_bytes() - before;
         }
         Ok(())
     }
@@ -153,10 +194,10 @@ impl GroupsAccumulator for Sketches {
     }
 
     fn evaluate(&mut self, which: EmitTo) -> Result<ArrayRef> {
-        let taken = which.take_needed(&mut self.groups);
-        self.bucket_bytes -= taken.iter().map(Sketch::memory_bytes).sum::<usize>();
-        let encoded = taken.into_iter().map(|mut sketch| sketch.encode());
-        Ok(Arc::new(encoded.collect::<LargeBinaryArray>()))
+        let mut taken = which.take_needed(&mut self.groups);
+        self.bucket_bytes -= taken.iter().map(Group::memory_bytes).sum::<usize>();
+        let encoded: LargeBinaryArray = taken.iter_mut().map(Group::encode).collect();
+        Ok(Arc::new(encoded))
     }
 
     fn state(&mut self, which: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -174,7 +215,7 @@ impl GroupsAccumulator for Sketches {
     }
 
     fn size(&self) -> usize {
-        self.groups.capacity() * size_of::<Sketch>() + self.bucket_bytes
+        self.groups.capacity() * size_of::<Group>() + self.bucket_bytes
     }
 }
 
@@ -192,7 +233,8 @@ impl Accumulator for OneSketch {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(ScalarValue::LargeBinary(self.0.groups.first_mut().and_then(Sketch::encode)))
+        let encoded = self.0.groups.first_mut().and_then(Group::encode);
+        Ok(ScalarValue::LargeBinary(encoded.map(Cow::into_owned)))
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -201,5 +243,43 @@ impl Accumulator for OneSketch {
 
     fn size(&self) -> usize {
         size_of::<Self>() + self.0.size()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn encoded(numbers: &[f64]) -> Vec<u8> {
+        let mut sketch = Sketch::default();
+        numbers.iter().for_each(|&number| sketch.add(number, 1.0));
+        sketch.encode().unwrap()
+    }
+
+    fn column(sketches: &[Vec<u8>]) -> ArrayRef {
+        Arc::new(LargeBinaryArray::from_iter_values(sketches))
+    }
+
+    #[test]
+    fn a_group_has_the_numbers_of_its_one_or_many_sketches() {
+        let parts = [encoded(&[1.0, 9.0]), encoded(&[5.0]), encoded(&[9.0, 70.0])];
+        let mut sketches = Sketches::default();
+        sketches.merge_batch(&[column(&parts)], &[0, 1, 0], 3).unwrap();
+        let found = sketches.evaluate(EmitTo::All).unwrap();
+        let expected: LargeBinaryArray =
+            [Some(encoded(&[1.0, 9.0, 9.0, 70.0])), Some(encoded(&[5.0])), None]
+                .into_iter()
+                .collect();
+        assert_eq!(found.as_binary::<i64>(), &expected);
+        assert_eq!(sketches.bucket_bytes, 0);
+    }
+
+    #[test]
+    fn the_only_sketch_of_a_group_must_be_valid_too() {
+        let mut truncated = encoded(&[5.0]);
+        truncated.pop();
+        assert!(Sketches::default().update_batch(&[column(&[truncated])], &[0], None, 1).is_err());
     }
 }
