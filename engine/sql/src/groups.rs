@@ -136,7 +136,7 @@ impl Groups {
     }
 
     /// Returns the rows of the trace that begins with `first`.
-    fn rows_from(&self, first: u32) -> impl Iterator<Item = usize> + '_ {
+    pub fn rows_from(&self, first: u32) -> impl Iterator<Item = usize> + '_ {
         (first as usize..self.0.len()).take_while(move |&row| self.0[row] == first)
     }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use arrow::{
     array::{
-        Array, ArrayRef, Float64Array, Int64Array, StringArray, TimestampNanosecondArray,
-        UInt32Array,
+        Array, ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray,
+        TimestampNanosecondArray, UInt32Array,
     },
     buffer::NullBuffer,
-    compute::take,
+    compute::nullif,
 };
 use skein_base::error::{Error, Result};
 use skein_eval::{
@@ -141,10 +141,7 @@ impl SqlColumn {
             Content::GroupServices => {
                 return selection.groups()?.service_lists(frame, &selection.rows(frame.len()));
             }
-            Content::OfRoot(column) => {
-                let all = column.values(frame, group, &Selection::of(None))?;
-                take(&all, &roots(frame, selection.groups()?)?, None)?
-            }
+            Content::OfRoot(column) => return of_roots(column, frame, group, selection),
             Content::GroupSpans
             | Content::GroupErrors
             | Content::GroupStart
@@ -306,16 +303,27 @@ fn known_times(nanos: impl IntoIterator<Item = i64>) -> ArrayRef {
     Arc::new(TimestampNanosecondArray::new(nanos.into(), known).with_timezone(UTC))
 }
 
-/// Returns the first span without a parent id of each group, in the row that stands for the group.
-fn roots(frame: &Frame, groups: &Groups) -> Result<UInt32Array> {
+/// Returns the value of `column` in the first span without a parent id of each selected trace, or
+/// null if it has none.
+fn of_roots(
+    column: &SqlColumn,
+    frame: &Frame,
+    group: usize,
+    selection: &Selection,
+) -> Result<ArrayRef> {
     let distances = frame.small_ints(Column::ParentDistance)?;
     // Only a span whose parent is not in the trace has a value here.
     let absent_parents = frame.ints(Column::ParentSpanId)?;
-    let rows = groups.fold(-1, |root, row| {
-        let is_root = distances.value(row) <= 0 && absent_parents.is_null(row);
-        if root < 0 && is_root { row as i64 } else { root }
-    });
-    Ok(rows.into_iter().map(|row| u32::try_from(row).ok()).collect())
+    let is_root = |row: usize| distances.value(row) <= 0 && absent_parents.is_null(row);
+    let traces = selection.groups()?;
+    let root_or_first = |first: u32| {
+        traces.rows_from(first).find(|&row| is_root(row)).map_or(first, |row| row as u32)
+    };
+    let firsts = selection.rows(frame.len());
+    let spans = UInt32Array::from_iter_values(firsts.values().iter().copied().map(root_or_first));
+    let lacks_root = BooleanArray::from_unary(&spans, |row| !is_root(row as usize));
+    let values = column.values(frame, group, &Selection::of(Some(spans)))?;
+    Ok(nullif(values.as_ref(), &lacks_root)?)
 }
 
 fn parent_ids(frame: &Frame, selection: &Selection) -> Result<ArrayRef> {
