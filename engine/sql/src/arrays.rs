@@ -109,16 +109,23 @@ pub fn dictionary(keys: Int32Array, values: StringArray) -> Result<ArrayRef> {
 /// row of a dictionary.
 pub fn only_used(array: &ArrayRef) -> Result<ArrayRef> {
     let Some(dictionary) = array.as_dictionary_opt::<Int32Type>() else { return Ok(array.clone()) };
-    let (mut new_keys, mut used) = (vec![-1; dictionary.values().len()], Vec::new());
-    let keys = dictionary.keys().iter().map(|key| {
-        let new = &mut new_keys[key? as usize];
+    let mut new_keys = vec![-1_i32; dictionary.values().len()];
+    let mut used: Vec<u32> = Vec::new();
+    let mut renumber = |key: i32| {
+        let new = &mut new_keys[key as usize];
         if *new < 0 {
             *new = used.len() as i32;
-            used.push(key? as u32);
+            used.push(key as u32);
         }
-        Some(*new)
-    });
-    let keys: Int32Array = keys.collect();
+        *new
+    };
+    let old = dictionary.keys();
+    // Building a validity bitmap would take most of the time.
+    let keys: Int32Array = if old.null_count() == 0 {
+        Int32Array::from_iter_values(old.values().iter().map(|&key| renumber(key)))
+    } else {
+        old.iter().map(|key| key.map(&mut renumber)).collect()
+    };
     let values =
         arrow::compute::take(dictionary.values(), &arrow::array::UInt32Array::from(used), None)?;
     Ok(Arc::new(DictionaryArray::try_new(keys, values)?))
