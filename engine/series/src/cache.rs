@@ -49,7 +49,7 @@ use skein_base::{
 use skein_blocks::native::index::RowGroup;
 use skein_spans::BlockId;
 
-use self::rows::RowTraces;
+use self::rows::EntryTraces;
 pub use self::rows::{RowsSlot, TraceRun};
 use super::{batch, compare::HighCardinality, packed::PackedBatch};
 
@@ -123,7 +123,7 @@ enum Grid {
 struct KeptSeries {
     packed: PackedBatch,
     /// Empty unless the entry has the rows of a SQL scan.
-    traces: RowTraces,
+    traces: EntryTraces,
     /// The [age](PartialCache::age_seconds) of the cache at the last use.
     used_seconds: AtomicU64,
 }
@@ -377,7 +377,7 @@ impl PartialCache {
             packed.compress()?;
         }
         self.evict_idle(now);
-        let kept = KeptSeries { packed, traces: RowTraces::default(), used_seconds: now.into() };
+        let kept = KeptSeries { packed, traces: EntryTraces::default(), used_seconds: now.into() };
         self.insert(slot.key, Entry::Kept(Arc::new(kept), slot.known));
         Ok(in_query)
     }

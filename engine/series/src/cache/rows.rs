@@ -52,7 +52,7 @@ impl RowsSlot {
     }
 
     /// Returns true if an entry has all rows that this slot needs, and can tell them from the others.
-    fn is_served_by(&self, entry: &RowTraces) -> bool {
+    fn is_served_by(&self, entry: &EntryTraces) -> bool {
         entry.excluded == self.excluded
             || (entry.runs.is_some()
                 && self.excludes_whole_traces
@@ -60,7 +60,7 @@ impl RowsSlot {
     }
 
     /// Drops the rows of the traces that are excluded here, but were not when `entry` was stored.
-    fn narrow(&self, rows: RecordBatch, entry: &RowTraces) -> Result<RecordBatch> {
+    fn narrow(&self, rows: RecordBatch, entry: &EntryTraces) -> Result<RecordBatch> {
         let Some(runs) = entry.runs.as_ref().filter(|_| entry.excluded != self.excluded) else {
             return Ok(rows);
         };
@@ -83,13 +83,13 @@ pub struct TraceRun {
 
 /// The traces from which the rows of an entry were computed.
 #[derive(Debug, Default)]
-pub(super) struct RowTraces {
+pub(super) struct EntryTraces {
     excluded: Vec<(u32, u32)>,
     /// They cover all rows, in order. None if the trace of a row is unknown.
     runs: Option<Box<[TraceRun]>>,
 }
 
-impl RowTraces {
+impl EntryTraces {
     pub(super) fn memory_bytes(&self) -> usize {
         size_of_val(&*self.excluded) + self.runs.as_deref().map_or(0, size_of_val)
     }
@@ -143,7 +143,7 @@ impl PartialCache {
         if self.should_compress(&packed, 0) {
             packed.compress()?;
         }
-        let traces = RowTraces { excluded: slot.excluded, runs: runs.map(Vec::into_boxed_slice) };
+        let traces = EntryTraces { excluded: slot.excluded, runs: runs.map(Vec::into_boxed_slice) };
         let kept = KeptSeries { packed, traces, used_seconds: self.age_seconds().into() };
         self.insert(slot.key, Entry::Kept(Arc::new(kept), None));
         Ok(())
