@@ -2,6 +2,8 @@
 //! patterns, exceeded limits. The first fault is reported, in the words of Tempo if these are
 //! known.
 
+use std::collections::BTreeSet;
+
 use skein_base::error::{Error, Result};
 
 use super::{
@@ -22,6 +24,9 @@ const COMPARE_TOP_N_MAX: i64 = 1000;
 
 /// The longest text of `contains()`. It bounds the memory of the compiled text.
 const TEXT_BYTES_MAX: usize = 2048;
+
+/// The patterns of an expression that have been compiled. A search of many keys repeats one for each key.
+type ValidPatterns<'a> = BTreeSet<&'a str>;
 
 /// The type of an expression, as far as it is known before the query runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +107,7 @@ fn check_pipeline(pipeline: &Pipeline) -> Result<()> {
         Stage::Spansets(spansets) => check_spansets(spansets),
         Stage::Aggregate(filter) => check_aggregate(filter),
         Stage::By(expr) => {
-            type_of(expr)?;
+            type_of(expr, &mut ValidPatterns::new())?;
             if !reads_span(expr) {
                 return Err(Error::invalid(format!(
                     "grouping field expressions must reference the span: {stage}"
@@ -128,7 +133,7 @@ fn check_spansets(spansets: &SpansetExpr) -> Result<()> {
 
 /// Checks `expr` as the content of braces. Errors: `Invalid`.
 pub(super) fn validate_filter(expr: &FieldExpr) -> Result<()> {
-    match type_of(expr)? {
+    match type_of(expr, &mut ValidPatterns::new())? {
         Type::Bool | Type::Attribute => Ok(()),
         _ => Err(Error::invalid(format!(
             "span filter field expressions must resolve to a boolean: {{ {expr} }}"
@@ -145,7 +150,7 @@ fn check_aggregate(filter: &AggregateFilter) -> Result<()> {
         | Aggregate::Avg(expr)
         | Aggregate::Sum(expr) => expr,
     };
-    let found = type_of(expr)?;
+    let found = type_of(expr, &mut ValidPatterns::new())?;
     if found != Type::Attribute && !found.is_numeric() {
         return Err(Error::invalid(format!(
             "aggregate field expressions must resolve to a number type: {aggregate}"
@@ -160,7 +165,7 @@ fn check_aggregate(filter: &AggregateFilter) -> Result<()> {
 }
 
 /// Returns the type of `expr` after checking all expressions inside it.
-fn type_of(expr: &FieldExpr) -> Result<Type> {
+fn type_of<'a>(expr: &'a FieldExpr, valid: &mut ValidPatterns<'a>) -> Result<Type> {
     let illegal = || Err(Error::invalid(format!("illegal operation for the given type: {expr}")));
     match expr {
         FieldExpr::Literal(value) => Ok(Type::of_static(value)),
@@ -181,34 +186,36 @@ fn type_of(expr: &FieldExpr) -> Result<Type> {
             }
             // `!(x != nil)` is valid exactly if `x = nil` is, and the other way round.
             let found = match operand {
-                FieldExpr::Exists(inner) if is_negated => type_of_nil_test(inner)?,
-                FieldExpr::Missing(inner) if is_negated => type_of(inner).map(|_| Type::Bool)?,
-                _ => type_of(operand)?,
+                FieldExpr::Exists(inner) if is_negated => type_of_nil_test(inner, valid)?,
+                FieldExpr::Missing(inner) if is_negated => {
+                    type_of(inner, valid).map(|_| Type::Bool)?
+                }
+                _ => type_of(operand, valid)?,
             };
             match found {
                 Type::Bool | Type::Attribute => Ok(Type::Bool),
                 _ => illegal(),
             }
         }
-        FieldExpr::Negate(inner) => match type_of(inner)? {
+        FieldExpr::Negate(inner) => match type_of(inner, valid)? {
             found if found.is_numeric() || found == Type::Attribute => Ok(found),
             _ => illegal(),
         },
-        FieldExpr::Exists(inner) => type_of(inner).map(|_| Type::Bool),
-        FieldExpr::Missing(inner) => type_of_nil_test(inner),
+        FieldExpr::Exists(inner) => type_of(inner, valid).map(|_| Type::Bool),
+        FieldExpr::Missing(inner) => type_of_nil_test(inner, valid),
         FieldExpr::Compare { op, lhs, rhs } => {
             let ordering = !matches!(op, CompareOp::Eq | CompareOp::Ne);
-            operand_types(expr, lhs, rhs, |operand| {
+            operand_types(expr, lhs, rhs, valid, |operand| {
                 !ordering || operand.is_numeric() || operand == Type::String
             })?;
             Ok(Type::Bool)
         }
         FieldExpr::And(lhs, rhs) | FieldExpr::Or(lhs, rhs) => {
-            operand_types(expr, lhs, rhs, |operand| operand == Type::Bool)?;
+            operand_types(expr, lhs, rhs, valid, |operand| operand == Type::Bool)?;
             Ok(Type::Bool)
         }
         FieldExpr::Arith { lhs, rhs, .. } => {
-            let (lhs, rhs) = operand_types(expr, lhs, rhs, Type::is_numeric)?;
+            let (lhs, rhs) = operand_types(expr, lhs, rhs, valid, Type::is_numeric)?;
             Ok(match (lhs, rhs) {
                 (Type::Attribute, other) => other,
                 (Type::Int, Type::Float | Type::Duration) => Type::Float,
@@ -216,19 +223,22 @@ fn type_of(expr: &FieldExpr) -> Result<Type> {
             })
         }
         FieldExpr::Match { lhs, pattern, .. } => {
-            if !type_of(lhs)?.goes_with(Type::String) {
+            if !type_of(lhs, valid)?.goes_with(Type::String) {
                 return Err(Error::invalid(format!(
                     "binary operations must operate on the same type: {expr}"
                 )));
             }
-            compile_pattern(pattern).map(|_| Type::Bool)
+            if valid.insert(pattern.as_str()) {
+                compile_pattern(pattern)?;
+            }
+            Ok(Type::Bool)
         }
     }
 }
 
 /// Returns the type of `inner = nil`. Errors: `Invalid` for a field that every span has.
-fn type_of_nil_test(inner: &FieldExpr) -> Result<Type> {
-    type_of(inner)?;
+fn type_of_nil_test<'a>(inner: &'a FieldExpr, valid: &mut ValidPatterns<'a>) -> Result<Type> {
+    type_of(inner, valid)?;
     match inner {
         FieldExpr::Field(FieldRef::Intrinsic(intrinsic)) => Err(Error::invalid(format!(
             "{intrinsic}=nil is not valid because intrinsics cannot be nil"
@@ -244,13 +254,14 @@ fn type_of_nil_test(inner: &FieldExpr) -> Result<Type> {
 
 /// Returns the types of both operands. Errors: `Invalid` if the types do not agree, or if one is
 /// neither `allowed` nor unknown.
-fn operand_types(
+fn operand_types<'a>(
     whole: &FieldExpr,
-    lhs: &FieldExpr,
-    rhs: &FieldExpr,
+    lhs: &'a FieldExpr,
+    rhs: &'a FieldExpr,
+    valid: &mut ValidPatterns<'a>,
     allowed: impl Fn(Type) -> bool,
 ) -> Result<(Type, Type)> {
-    let types = (type_of(lhs)?, type_of(rhs)?);
+    let types = (type_of(lhs, valid)?, type_of(rhs, valid)?);
     if !types.0.goes_with(types.1) {
         let hint = type_hint(whole, types.0, rhs).or_else(|| type_hint(whole, types.1, lhs));
         return Err(Error::invalid(format!(
