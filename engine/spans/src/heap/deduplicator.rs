@@ -8,6 +8,9 @@
 //! | more of its value follows it | its first bytes |
 //! | it ends its value | its first bytes and its length |
 //! | an earlier chunk has that key | all its bytes |
+//!
+//! A conversation repeats its chunks in the same order, also from one value to the next. So each chunk is first
+//! guessed from the one before, which needs neither a hash nor the table.
 
 use std::{
     hash::{BuildHasher, Hash},
@@ -35,11 +38,16 @@ const CHUNK_BYTES_MAX: usize = 8 << 10;
 /// The heap grows in parts of at most this size, so that it is never copied as a whole.
 const PART_BYTES_MAX: usize = 1 << 20;
 
+/// The position of no chunk.
+const NONE: u32 = u32::MAX;
+
 /// Distinct bytes in the heap. They lie within one part.
 #[derive(Debug, Clone, Copy)]
 struct Chunk {
     offset: u64,
     key: u32,
+    /// The position of the chunk that followed it last time, or [`NONE`].
+    follower: u32,
     length: u16,
     /// True if it ends with its value, and perhaps not where the content of a longer one would end it.
     is_last: bool,
@@ -59,6 +67,8 @@ pub struct Deduplicator {
     chunks: Vec<Chunk>,
     /// Positions in `chunks`.
     chunks_by_key: HashTable<u32>,
+    /// The position of the last chunk of the last value.
+    previous: Option<u32>,
     /// The last result of [`reference_to`](Self::reference_to).
     reference: Vec<u8>,
     hasher: FixedState,
@@ -117,7 +127,7 @@ impl Deduplicator {
         let mut writer = ReferenceWriter::new(&mut reference);
         let mut rest = value;
         while !rest.is_empty() {
-            let Chunk { offset, length, .. } = self.first_chunk_of(rest);
+            let Chunk { offset, length, .. } = self.next_chunk(rest);
             writer.push(offset..offset + u64::from(length));
             rest = &rest[usize::from(length)..];
         }
@@ -134,19 +144,33 @@ impl Deduplicator {
     }
 
     /// Returns the chunk with which `rest`, the end of a value, begins. Adds it if it is new.
-    fn first_chunk_of(&mut self, rest: &[u8]) -> Chunk {
+    fn next_chunk(&mut self, rest: &[u8]) -> Chunk {
+        let guess = self.previous.map_or(NONE, |previous| self.chunks[previous as usize].follower);
+        let is_right = self.chunks.get(guess as usize).is_some_and(|it| self.begins(it, rest));
+        let number = if is_right { guess } else { self.find_or_add(rest) };
+        if let Some(previous) = self.previous.replace(number) {
+            self.chunks[previous as usize].follower = number;
+        }
+        self.chunks[number as usize]
+    }
+
+    /// Returns true if cutting `rest` would give `chunk` first.
+    fn begins(&self, chunk: &Chunk, rest: &[u8]) -> bool {
+        let length = usize::from(chunk.length);
+        let fits = if chunk.is_last { length == rest.len() } else { length < rest.len() };
+        fits && rest.starts_with(self.bytes_of(chunk))
+    }
+
+    /// Returns the position of the chunk with which `rest` begins.
+    fn find_or_add(&mut self, rest: &[u8]) -> u32 {
         let inner_key = self.key_of(&rest[..rest.len().min(CHUNK_BYTES_MIN)]);
-        let is_start = |chunk: &Chunk| {
-            !chunk.is_last
-                && usize::from(chunk.length) < rest.len()
-                && rest.starts_with(self.bytes_of(chunk))
-        };
-        if let Some(chunk) = self.find(inner_key, is_start) {
-            return chunk;
+        let is_start = |chunk: &Chunk| !chunk.is_last && self.begins(chunk, rest);
+        if let Some(number) = self.find(inner_key, is_start) {
+            return number;
         }
         let last_key = self.key_of((inner_key, rest.len()));
-        if let Some(chunk) = self.find(last_key, |chunk| self.bytes_of(chunk) == rest) {
-            return chunk;
+        if let Some(number) = self.find(last_key, |chunk| self.bytes_of(chunk) == rest) {
+            return number;
         }
         let bytes = &rest[..first_chunk_bytes(rest)];
         let is_last = bytes.len() == rest.len();
@@ -163,28 +187,33 @@ impl Deduplicator {
         (self.hasher.hash_one(content) >> u32::BITS) as u32
     }
 
-    fn find(&self, key: u32, is_meant: impl Fn(&Chunk) -> bool) -> Option<Chunk> {
+    fn find(&self, key: u32, is_meant: impl Fn(&Chunk) -> bool) -> Option<u32> {
         let is_found = |&number: &u32| {
             let chunk = &self.chunks[number as usize];
             chunk.key == key && is_meant(chunk)
         };
-        let number = self.chunks_by_key.find(table_hash(key), is_found)?;
-        Some(self.chunks[*number as usize])
+        self.chunks_by_key.find(table_hash(key), is_found).copied()
     }
 
-    fn add(&mut self, key: u32, bytes: &[u8], is_last: bool) -> Chunk {
+    fn add(&mut self, key: u32, bytes: &[u8], is_last: bool) -> u32 {
         if self.open.len() + bytes.len() > PART_BYTES_MAX {
             self.freeze();
             self.open.reserve_exact(PART_BYTES_MAX);
         }
-        let chunk = Chunk { offset: self.heap_bytes(), key, length: bytes.len() as u16, is_last };
+        let chunk = Chunk {
+            offset: self.heap_bytes(),
+            key,
+            follower: NONE,
+            length: bytes.len() as u16,
+            is_last,
+        };
         let number = self.chunks.len() as u32;
         self.chunks.push(chunk);
         self.open.extend_from_slice(bytes);
         let chunks = &self.chunks;
         let hash_of = |&number: &u32| table_hash(chunks[number as usize].key);
         self.chunks_by_key.insert_unique(table_hash(key), number, hash_of);
-        chunk
+        number
     }
 
     fn bytes_of(&self, chunk: &Chunk) -> &[u8] {

@@ -96,6 +96,26 @@ fn equal_values_get_equal_references_whatever_came_between() {
 }
 
 #[test]
+fn a_value_may_differ_anywhere_from_the_one_that_is_guessed() {
+    let mut random = Random::new(seed("a_value_may_differ_anywhere_from_the_one_that_is_guessed"));
+    let first: Vec<u8> = (0..1_500).map(|_| random.bits() as u8).collect();
+    let usual: Vec<u8> = (0..5_000).map(|_| random.bits() as u8).collect();
+    let mut deduplicator = Deduplicator::default();
+    let of_usual = deduplicator.reference_to(&usual).to_vec();
+    for at in (0..usual.len()).step_by(37) {
+        let mut changed = usual.clone();
+        changed[at] ^= 1;
+        for other in [changed, usual[..=at].to_vec(), [&usual[..], &usual[..=at]].concat()] {
+            deduplicator.reference_to(&first);
+            assert_eq!(deduplicator.reference_to(&usual), of_usual.as_slice());
+            deduplicator.reference_to(&first);
+            let reference = deduplicator.reference_to(&other).to_vec();
+            assert!(*deduplicator.snapshot().value(&reference) == *other, "at {at}");
+        }
+    }
+}
+
+#[test]
 fn values_that_never_repeat_take_little_more_memory() {
     let mut random = Random::new(seed("values_that_never_repeat_take_little_more_memory"));
     for length in [512, 600, 1_100, 2_000, 20_000] {
