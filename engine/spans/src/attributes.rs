@@ -200,8 +200,12 @@ impl AttributeTable {
                 (pair.key, AnyValue::parse(pair.value.unwrap_or_default())?)
             }
         };
+        let is_large = matches!(value, AnyValue::String(text) if heap.takes(text));
         let kind = match value {
-            AnyValue::String(text) if is_utf8(text) => AttributeType::String,
+            // The heap knows which of its chunks are ASCII, so repeated text is not validated again.
+            AnyValue::String(text) if (is_large && heap.add_value(text)) || is_utf8(text) => {
+                AttributeType::String
+            }
             AnyValue::Int(_) => AttributeType::Int,
             AnyValue::Double(_) => AttributeType::Double,
             AnyValue::Bool(_) => AttributeType::Bool,
@@ -222,7 +226,11 @@ impl AttributeTable {
         let column = &mut self.columns[column as usize];
         match value {
             AnyValue::String(text) => {
-                let is_known = column.push_text(row, text, heap);
+                let is_known = if is_large {
+                    column.push_reference(row, heap.use_reference(text.len()), text.len())
+                } else {
+                    column.push_small(row, text, heap)
+                };
                 // With a key per message, the keys of a conversation exceed its distinct text.
                 if is_known && (self.repeats_large_text || column.is_mostly_large()) {
                     self.repeats_large_text = true;
@@ -575,6 +583,12 @@ impl Growing {
         if heap.takes(text) {
             return self.push_reference(row, heap.reference_to(text), text.len());
         }
+        self.push_small(row, text, heap)
+    }
+
+    /// Appends a string that the heap does not take. Returns true if the pool had it already.
+    #[inline]
+    fn push_small(&mut self, row: u32, text: &[u8], heap: &mut Deduplicator) -> bool {
         let is_known = self.push_stored(row, text, 0);
         // An agent repeats its short messages as often as its long ones, and these take no memory either.
         if is_known && self.is_mostly_large() {

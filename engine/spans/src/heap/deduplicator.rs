@@ -51,6 +51,7 @@ struct Chunk {
     length: u16,
     /// True if it ends with its value, and perhaps not where the content of a longer one would end it.
     is_last: bool,
+    is_ascii: bool,
 }
 
 const _: () = assert!(CHUNK_BYTES_MAX < u16::MAX as usize);
@@ -69,7 +70,7 @@ pub struct Deduplicator {
     chunks_by_key: HashTable<u32>,
     /// The position of the last chunk of the last value.
     previous: Option<u32>,
-    /// The last result of [`reference_to`](Self::reference_to).
+    /// The reference of the last value.
     reference: Vec<u8>,
     hasher: FixedState,
     replaced_bytes: u64,
@@ -122,19 +123,33 @@ impl Deduplicator {
 
     /// Returns the reference for `value`, and adds its new chunks to the heap.
     pub(crate) fn reference_to(&mut self, value: &[u8]) -> &[u8] {
+        self.add_value(value);
+        self.use_reference(value.len())
+    }
+
+    /// Adds the new chunks of `value` to the heap. Returns true if it is ASCII, which is checked once per chunk.
+    pub(crate) fn add_value(&mut self, value: &[u8]) -> bool {
         let mut reference = std::mem::take(&mut self.reference);
         reference.clear();
         let mut writer = ReferenceWriter::new(&mut reference);
         let mut rest = value;
+        let mut is_all_ascii = true;
         while !rest.is_empty() {
-            let Chunk { offset, length, .. } = self.next_chunk(rest);
+            let Chunk { offset, length, is_ascii, .. } = self.next_chunk(rest);
+            is_all_ascii &= is_ascii;
             writer.push(offset..offset + u64::from(length));
             rest = &rest[usize::from(length)..];
         }
         writer.finish();
-        self.replaced_bytes += value.len() as u64;
-        self.returned_bytes += reference.len() as u64;
         self.reference = reference;
+        is_all_ascii
+    }
+
+    /// Returns the reference for the value that was [added](Self::add_value) last, which has `value_bytes`. Counts
+    /// it as stored.
+    pub(crate) fn use_reference(&mut self, value_bytes: usize) -> &[u8] {
+        self.replaced_bytes += value_bytes as u64;
+        self.returned_bytes += self.reference.len() as u64;
         &self.reference
     }
 
@@ -206,6 +221,7 @@ impl Deduplicator {
             follower: NONE,
             length: bytes.len() as u16,
             is_last,
+            is_ascii: bytes.is_ascii(),
         };
         let number = self.chunks.len() as u32;
         self.chunks.push(chunk);

@@ -116,6 +116,21 @@ fn a_value_may_differ_anywhere_from_the_one_that_is_guessed() {
 }
 
 #[test]
+fn a_value_is_ascii_only_if_all_its_chunks_are() {
+    let mut random = Random::new(seed("a_value_is_ascii_only_if_all_its_chunks_are"));
+    let text: Vec<u8> = (0..20_000).map(|_| random.bits() as u8 & 0x7f).collect();
+    let mut deduplicator = Deduplicator::default();
+    for at in [0, 700, 10_000, 19_999] {
+        let mut invalid = text.clone();
+        invalid[at] = 0xff;
+        for _ in 0..2 {
+            assert!(deduplicator.add_value(&text));
+            assert!(!deduplicator.add_value(&invalid), "at {at}");
+        }
+    }
+}
+
+#[test]
 fn values_that_never_repeat_take_little_more_memory() {
     let mut random = Random::new(seed("values_that_never_repeat_take_little_more_memory"));
     for length in [512, 600, 1_100, 2_000, 20_000] {
