@@ -145,11 +145,12 @@ impl BlockReader {
     }
 
     /// Returns `columns` without the attributes that no row has. With a key per message, only the row groups of
-    /// long conversations have the last keys.
+    /// long conversations have the last keys, and these may have no column.
     fn columns_with_values(&self, group: usize, columns: &[Column]) -> Vec<Column> {
         let chunks = self.footer.chunks(group);
         let is_filled = |leaf: usize| chunks[leaf].nulls != Some(chunks[leaf].entries);
         let may_have_values = |column: &Column| match column {
+            Column::RestOf(hash) => self.index.rest_filter.may_have_hash(group, *hash),
             Column::Attribute(_) => self.footer.leaf(*column).is_none_or(is_filled),
             _ => true,
         };
