@@ -108,6 +108,13 @@ impl Chunk {
         Some(Encoding::VARIANTS.iter().copied().filter(move |&encoding| mask.is_set(encoding)))
     }
 
+    /// Returns true if the footer shows that the dictionary has all values of the chunk.
+    pub(super) fn has_only_codes(&self) -> bool {
+        let is_code =
+            |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
+        self.dictionary_bytes > 0 && self.page_encodings().is_some_and(|mut all| all.all(is_code))
+    }
+
     /// Returns true if all of `rows` rows have a value, and false if none has one. Returns None if
     /// the statistics do not tell.
     pub(super) fn known_presence(&self, rows: usize) -> Option<bool> {

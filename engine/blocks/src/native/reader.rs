@@ -19,10 +19,7 @@ use arrow::{
 };
 use bytes::Bytes;
 use object_store::{ObjectStore, ObjectStoreExt};
-use parquet::{
-    basic::{Encoding, Type as PhysicalType},
-    bloom_filter::Sbbf,
-};
+use parquet::{basic::Type as PhysicalType, bloom_filter::Sbbf};
 use skein_base::{
     error::{Error, Result},
     memory::Reservation,
@@ -629,11 +626,9 @@ impl BlockReader {
         leaf: usize,
     ) -> Result<Option<(FetchedColumns<'_, FetchedRanges>, u64)>> {
         let chunk = &self.footer.chunks(group)[leaf];
-        let is_code =
-            |encoding| matches!(encoding, Encoding::RLE_DICTIONARY | Encoding::PLAIN_DICTIONARY);
-        let has_only_codes = chunk.page_encodings().is_some_and(|mut all| all.all(is_code));
         let is_small = chunk.dictionary_bytes <= SMALL_DICTIONARY_BYTES;
-        let Some(range) = chunk.dictionary_range().filter(|_| has_only_codes && is_small) else {
+        let Some(range) = chunk.dictionary_range().filter(|_| chunk.has_only_codes() && is_small)
+        else {
             return Ok(None);
         };
         let bytes =

@@ -3,10 +3,10 @@
 //! Row groups and columns share pages, and a large trace is read a few spans at a time. So the decompressed
 //! pages are cached, and so are the [`Candidates`] that a search has found in them.
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use arrow::{
-    array::{AsArray, UInt8Array},
+    array::{ArrayRef, AsArray, StringBuilder, UInt8Array},
     buffer::{BooleanBuffer, Buffer},
     datatypes::UInt8Type,
     record_batch::RecordBatch,
@@ -17,6 +17,7 @@ use skein_base::{
     substring::{HALVED_MATCH_BYTES_MAX, Substring},
 };
 use skein_spans::{
+    columns::AttributeType,
     heap::{Candidates, Heap, ranges_in},
     schema::{Column, EventColumn},
 };
@@ -31,6 +32,10 @@ use crate::{
 };
 
 const _: () = assert!((HALVED_MATCH_BYTES_MAX as u64) < PAGE_BYTES);
+
+/// From this many columns on, a search tries their dictionaries first. A column with a match is then read twice,
+/// which pays off only if many others are not decoded.
+const DICTIONARIES_MIN: usize = 16;
 
 /// A page of the heap. It is decompressed only if its bytes are asked for.
 enum Page {
@@ -126,8 +131,8 @@ impl BlockReader {
     }
 
     /// Returns at least the rows in which an attribute or the status message among `columns` has `substring`,
-    /// and the number of bytes fetched. Cost: up to three requests. No value is expanded, and all row groups share
-    /// the search of a page. Errors: `Data`, or those of the store.
+    /// and the number of bytes fetched. Cost: up to three requests, and three more for the dictionaries of many
+    /// columns. No value is expanded, and all row groups share the search of a page. Errors: `Data`, or those of the store.
     pub async fn rows_that_may_have(
         &self,
         group: usize,
@@ -135,13 +140,80 @@ impl BlockReader {
         substring: &Substring,
         held: &HeldChunks,
     ) -> Result<(BooleanBuffer, u64)> {
-        let columns = self.columns_with_values(group, columns);
+        let mut columns = self.columns_with_values(group, columns);
+        let tried = self.drop_by_dictionaries(group, &mut columns, substring, held).await?;
         let (batch, bytes) =
             self.read_unexpanded(group, (columns.as_slice(), events), Rows::All, held).await?;
-        let (ranges, searched) = self.ranges_to_search(&batch, substring).await?;
+        let (rows, searched) = self.search_batch(&batch, substring).await?;
+        Ok((rows, tried + bytes + searched))
+    }
+
+    /// Removes the attributes whose dictionaries lack `substring` from `columns`, if many have one. With a key per
+    /// message, a row group has hundreds of columns, each with few distinct values. Returns the number of bytes
+    /// fetched.
+    async fn drop_by_dictionaries(
+        &self,
+        group: usize,
+        columns: &mut Vec<Column>,
+        substring: &Substring,
+        held: &HeldChunks,
+    ) -> Result<u64> {
+        let leaves: Vec<usize> =
+            columns.iter().filter_map(|&column| self.leaf_of_codes(group, column)).collect();
+        if leaves.len() < DICTIONARIES_MIN {
+            return Ok(0);
+        }
+        let reading = self.read_dictionaries(group, &leaves, held);
+        let (batch, owners, bytes) = reading.await.map_err(|e| e.context(self.reading()))?;
+        let (found, searched) = self.search_batch(&batch, substring).await?;
+        let kept: BTreeSet<usize> = found.set_indices().map(|entry| owners[entry]).collect();
+        columns.retain(|&column| {
+            self.leaf_of_codes(group, column).is_none_or(|leaf| kept.contains(&leaf))
+        });
+        Ok(bytes + searched)
+    }
+
+    /// Returns the leaf column of a string attribute if its dictionary has all its values in row group `group`.
+    fn leaf_of_codes(&self, group: usize, column: Column) -> Option<usize> {
+        let Column::Attribute(at) = column else { return None };
+        let is_string = self.schema().attributes[at as usize].column.kind == AttributeType::String;
+        let leaf = self.footer.leaf(column)?;
+        (is_string && self.footer.chunks(group)[leaf].has_only_codes()).then_some(leaf)
+    }
+
+    /// Returns the entries of the dictionaries of `leaves` as the rows of a single attribute, the leaf of each
+    /// row, and the number of bytes fetched.
+    async fn read_dictionaries(
+        &self,
+        group: usize,
+        leaves: &[usize],
+        held: &HeldChunks,
+    ) -> Result<(RecordBatch, Vec<usize>, u64)> {
+        let (stored, bytes) = self.fetch_pages(group, self.columns_of(group), leaves, held).await?;
+        let mut entries = StringBuilder::new();
+        let mut owners = Vec::new();
+        for &leaf in leaves {
+            let missing = || self.undecodable(Error::data("a column lacks its dictionary"));
+            let texts = stored.dictionary(leaf).map_err(|e| self.undecodable(e))?;
+            for text in &texts.ok_or_else(missing)? {
+                entries.append_option(text);
+                owners.push(leaf);
+            }
+        }
+        let entries: ArrayRef = Arc::new(entries.finish());
+        Ok((RecordBatch::try_from_iter([("span.entries", entries)])?, owners, bytes))
+    }
+
+    /// Returns at least the rows of `batch` that have `substring`, and the number of bytes fetched.
+    async fn search_batch(
+        &self,
+        batch: &RecordBatch,
+        substring: &Substring,
+    ) -> Result<(BooleanBuffer, u64)> {
+        let (ranges, searched) = self.ranges_to_search(batch, substring).await?;
         let (heap, fetched) = self.read_heap(&ranges).await?;
-        let rows = heap.rows_with(substring, &batch, &ranges);
-        Ok((rows.map_err(|error| error.context(self.reading()))?, bytes + searched + fetched))
+        let rows = heap.rows_with(substring, batch, &ranges);
+        Ok((rows.map_err(|error| error.context(self.reading()))?, searched + fetched))
     }
 
     /// Returns `columns` without the attributes that no row has. With a key per message, only the row groups of

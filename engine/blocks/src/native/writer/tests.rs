@@ -357,3 +357,48 @@ async fn a_page_is_searched_once_even_if_it_does_not_stay_in_the_cache() {
         assert!(rows.value(row) || !message.contains("0a1b"), "row {row}");
     }
 }
+
+#[tokio::test]
+async fn a_search_of_many_keys_finds_large_and_small_values() {
+    const SPANS: usize = 60;
+    const KEYS: usize = 40;
+    let mut random = Random::new(seed("a_search_of_many_keys_finds_large_and_small_values"));
+    // Each key has three values, of which one is too small for the heap.
+    let values: Vec<[String; 3]> =
+        (0..KEYS).map(|_| [200, 40, 1].map(|words| random_text(&mut random, words))).collect();
+    let mut builder = SpanBuilder::default();
+    let resource = builder.resource(None, b"");
+    let scope = builder.scope(None, b"");
+    for row in 0..SPANS {
+        builder.begin_span();
+        for (key, texts) in values.iter().enumerate() {
+            let value = Value::from(texts[(row + key) % 3].as_str());
+            builder.attribute(&key_value(&format!("m{key}"), &value).encode_to_vec()).unwrap();
+        }
+        let number = (SPANS - row) as u64;
+        let fields = SpanFields {
+            trace_id: u128::from(number).to_be_bytes(),
+            start_unix_nano: number,
+            ..SpanFields::default()
+        };
+        builder.finish_span(resource, scope, &fields);
+    }
+    let block = opened(builder).await.keeping_pages(&ColumnCache::new(16 << 20));
+    let columns: Vec<Column> = (0..KEYS as u32).map(Column::Attribute).collect();
+    assert!(block.has_references(0, &columns, &[]));
+    let held = HeldChunks::default();
+    let search = async |text: &str| {
+        let substring = Substring::exact(text).unwrap();
+        block.rows_that_may_have(0, (&columns, &[]), &substring, &held).await.unwrap().0
+    };
+    let rows = search("no such phrase").await;
+    assert_eq!((rows.len(), rows.count_set_bits()), (SPANS, 0));
+    for key in [0, 17, KEYS - 1] {
+        for (at, text) in values[key].iter().enumerate() {
+            let rows = search(&text[text.len() - 16..]).await;
+            for row in (0..SPANS).filter(|row| (row + key) % 3 == at) {
+                assert!(rows.value(row), "value {at} of key {key} in row {row}");
+            }
+        }
+    }
+}
