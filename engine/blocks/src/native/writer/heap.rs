@@ -15,11 +15,14 @@ use skein_spans::{
     heap::{Heap, Reference, ReferenceWriter, Replacer, merged, replace_references},
     pool::Pool,
 };
-use zstd::bulk::Compressor;
+use zstd::{bulk::Compressor, zstd_safe::CParameter};
 
 use crate::native::heap::{HeapIndex, HeapUse, PAGE_BYTES};
 
 const ZSTD_LEVEL: i32 = 3;
+
+/// A search decompresses all pages, and that time grows with the number of matches. Shorter ones save few bytes.
+const ZSTD_MATCH_BYTES_MIN: u32 = 6;
 
 /// A heap is *dense* if its values are this many times as large.
 const DENSE_FROM_REPEATS: u64 = 8;
@@ -64,13 +67,15 @@ impl<'a> HeapWriter<'a> {
     /// `value_bytes` is the total size of the values that refer to `old`. Errors: `Internal`.
     pub(super) fn new(old: &'a Heap, value_bytes: u64) -> Result<Self> {
         let is_dense = value_bytes / DENSE_FROM_REPEATS >= old.bytes();
+        let mut compressor = Compressor::new(ZSTD_LEVEL).map_err(failed)?;
+        compressor.set_parameter(CParameter::MinMatch(ZSTD_MATCH_BYTES_MIN)).map_err(failed)?;
         Ok(Self {
             old,
             copied: BTreeMap::new(),
             is_dense,
             small: Pool::default(),
             small_starts: Vec::new(),
-            compressor: Compressor::new(ZSTD_LEVEL).map_err(failed)?,
+            compressor,
             pages: Vec::new(),
             open_page: Vec::new(),
             open_chunks: BTreeMap::new(),
