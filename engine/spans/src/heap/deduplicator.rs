@@ -74,6 +74,9 @@ pub struct Deduplicator {
     reference: Vec<u8>,
     hasher: FixedState,
     replaced_bytes: u64,
+    /// The part of `replaced_bytes` that was counted when chunks were added. The reference of their value may
+    /// never be used, and the heap must not exceed what it replaces.
+    counted_early_bytes: u64,
     returned_bytes: u64,
 }
 
@@ -148,7 +151,9 @@ impl Deduplicator {
     /// Returns the reference for the value that was [added](Self::add_value) last, which has `value_bytes`. Counts
     /// it as stored.
     pub(crate) fn use_reference(&mut self, value_bytes: usize) -> &[u8] {
-        self.replaced_bytes += value_bytes as u64;
+        let counted = self.counted_early_bytes.min(value_bytes as u64);
+        self.counted_early_bytes -= counted;
+        self.replaced_bytes += value_bytes as u64 - counted;
         self.returned_bytes += self.reference.len() as u64;
         &self.reference
     }
@@ -226,6 +231,8 @@ impl Deduplicator {
         let number = self.chunks.len() as u32;
         self.chunks.push(chunk);
         self.open.extend_from_slice(bytes);
+        self.replaced_bytes += bytes.len() as u64;
+        self.counted_early_bytes += bytes.len() as u64;
         let chunks = &self.chunks;
         let hash_of = |&number: &u32| table_hash(chunks[number as usize].key);
         self.chunks_by_key.insert_unique(table_hash(key), number, hash_of);

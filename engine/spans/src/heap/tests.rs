@@ -131,6 +131,19 @@ fn a_value_is_ascii_only_if_all_its_chunks_are() {
 }
 
 #[test]
+fn a_value_that_is_added_twice_and_used_once_counts_once() {
+    let mut random = Random::new(seed("a_value_that_is_added_twice_and_used_once_counts_once"));
+    let value: Vec<u8> = (0..5_000).map(|_| random.bits() as u8).collect();
+    let mut deduplicator = Deduplicator::default();
+    deduplicator.add_value(&value);
+    assert_eq!((deduplicator.replaced_bytes(), deduplicator.heap_bytes()), (5_000, 5_000));
+    for expected in [5_000, 10_000] {
+        deduplicator.reference_to(&value);
+        assert_eq!(deduplicator.replaced_bytes(), expected);
+    }
+}
+
+#[test]
 fn values_that_never_repeat_take_little_more_memory() {
     let mut random = Random::new(seed("values_that_never_repeat_take_little_more_memory"));
     for length in [512, 600, 1_100, 2_000, 20_000] {
