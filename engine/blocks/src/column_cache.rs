@@ -194,9 +194,16 @@ mod tests {
 
     #[test]
     fn a_repeated_scan_that_exceeds_the_cache_keeps_some_of_its_columns() {
-        let cache = ColumnCache::new(BYTES_MAX);
-        let hits = [scan(&cache), scan(&cache), scan(&cache)];
-        assert!(hits[2] >= 30, "{hits:?}");
+        // Each cache hashes with a random seed, and a collision of frequencies can spoil a whole scan.
+        const CACHES: usize = 20;
+        let mut hits = 0;
+        for _ in 0..CACHES {
+            let cache = ColumnCache::new(BYTES_MAX);
+            scan(&cache);
+            scan(&cache);
+            hits += scan(&cache);
+        }
+        assert!(hits >= 30 * CACHES, "{hits} hits in {CACHES} caches");
     }
 
     #[test]
