@@ -161,7 +161,7 @@ pub fn attributes_named_in(text: &str) -> Vec<SqlColumn> {
 
 /// Returns the needs of a statement, whose `plan` was made in `state`. Errors: `Invalid`.
 pub(super) fn needs_of(plan: &LogicalPlan, state: &SessionState) -> Result<Vec<BlockNeed>> {
-    if reads_only_graphs(plan) {
+    if is_bounded_by_arguments(plan) {
         return needs_of_scans(plan);
     }
     let spelled = spell_constants(plan.clone()).map_err(sql_error)?;
@@ -173,26 +173,30 @@ pub(super) fn needs_of(plan: &LogicalPlan, state: &SessionState) -> Result<Vec<B
     if needs.is_empty() { needs_of_scans(plan) } else { Ok(needs) }
 }
 
-/// Returns true if `plan` has scans, and all are those of service graphs. Their arguments alone choose
-/// their blocks, so their large plans need no optimiser.
-fn reads_only_graphs(plan: &LogicalPlan) -> bool {
-    let mut are_of_graphs: Vec<bool> = Vec::new();
+/// Returns true if `plan` has scans, and all are those of service graphs or of `traceql_metrics()`.
+/// Their arguments alone choose their blocks, so their plans need no optimiser.
+fn is_bounded_by_arguments(plan: &LogicalPlan) -> bool {
+    let mut are_bounded: Vec<bool> = Vec::new();
     let visited = plan.apply_with_subqueries(|node| {
         if let LogicalPlan::TableScan(scan) = node {
             let provider = source_as_provider(&scan.source)?;
-            are_of_graphs
-                .push(provider.downcast_ref::<SqlTable>().is_some_and(SqlTable::has_calls));
+            let is_graph = provider.downcast_ref::<SqlTable>().is_some_and(SqlTable::has_calls);
+            are_bounded.push(is_graph || provider.downcast_ref::<SqlMetrics>().is_some());
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    visited.is_ok() && !are_of_graphs.is_empty() && !are_of_graphs.contains(&false)
+    visited.is_ok() && !are_bounded.is_empty() && !are_bounded.contains(&false)
 }
 
 /// Returns the need of a plan that reads one table, and has its only filter right above it. Most
 /// statements are like this. They need no optimiser, which takes longer than reading a row group.
+///
+/// Subqueries in `FROM` and window functions must lie above an aggregate. Otherwise only the optimiser
+/// knows which columns they use.
 fn need_of_one_table(plan: &LogicalPlan, state: &SessionState) -> Option<BlockNeed> {
-    use LogicalPlan::{Aggregate, Limit, Projection, Sort};
-    let (mut node, mut named, mut takes_all) = (plan, HashSet::new(), true);
+    use LogicalPlan::{Aggregate, Limit, Projection, Sort, SubqueryAlias};
+    let (mut node, mut named, mut takes_all) = (plan, HashSet::<String>::new(), true);
+    let mut may_drop_columns = false;
     let filter = loop {
         let mut has_subquery = false;
         let found = node.apply_subqueries(|_| {
@@ -200,21 +204,27 @@ fn need_of_one_table(plan: &LogicalPlan, state: &SessionState) -> Option<BlockNe
             Ok(TreeNodeRecursion::Stop)
         });
         found.ok().filter(|_| !has_subquery)?;
+        if matches!(node, Aggregate(_)) {
+            // The nodes above it see only its results.
+            named.clear();
+            may_drop_columns = false;
+        }
         let noted = node.apply_expressions(|expr| {
             named.extend(expr.column_refs().into_iter().map(|column| column.name.clone()));
             Ok(TreeNodeRecursion::Continue)
         });
         noted.ok()?;
         match node {
-            LogicalPlan::Filter(filter) => break filter,
+            LogicalPlan::Filter(filter) if !may_drop_columns => break filter,
             Projection(_) | Aggregate(_) => takes_all = false,
+            SubqueryAlias(_) | LogicalPlan::Window(_) => may_drop_columns = true,
             Sort(_) | Limit(_) => {}
             _ => return None,
         }
         node = node.inputs().first().copied()?;
     };
     let scan = match &*filter.input {
-        LogicalPlan::SubqueryAlias(alias) => &*alias.input,
+        SubqueryAlias(alias) => &*alias.input,
         input => input,
     };
     let LogicalPlan::TableScan(scan) = scan else { return None };

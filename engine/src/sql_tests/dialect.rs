@@ -166,6 +166,25 @@ async fn conditions_on_dates_choose_the_blocks_of_these_dates() {
 }
 
 #[tokio::test]
+async fn outer_queries_do_not_widen_the_blocks_of_a_subquery() {
+    let engine = engine(2).await;
+    let day = "FROM spans WHERE start_time::date = '1970-01-03'";
+    for (query, whole_traces) in [
+        (format!("SELECT child_count + 1 FROM (SELECT count(*) AS child_count {day}) t"), false),
+        (format!("SELECT rank() OVER (ORDER BY n) FROM (SELECT count(name) AS n {day}) t"), false),
+        (format!("SELECT n + 1 FROM (SELECT max(child_count) AS n {day}) t"), true),
+        (format!("SELECT count(name) FROM (SELECT * {day}) t"), false),
+    ] {
+        let statement = engine.prepare(&TenantId::single(), &query).await.unwrap();
+        let needs = statement.block_needs().unwrap();
+        assert_eq!(needs.len(), 1, "{query}");
+        let window = needs[0].window.map(|it| (it.start_seconds, it.end_seconds));
+        assert_eq!(window, Some((2 * 86_400, 3 * 86_400)), "{query}");
+        assert_eq!(needs[0].whole_traces, whole_traces, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn a_subquery_that_needs_no_scan_still_chooses_the_blocks_with_its_attributes() {
     let engine = engine(2).await;
     // An aggregate always has a row.
