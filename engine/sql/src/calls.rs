@@ -24,9 +24,6 @@ pub const CALLS: [Column; 2] = [Column::ParentDistance, Column::Service];
 pub(super) const SPAN_TIMES: [Column; 3] =
     [Column::TraceStart, Column::StartOffset, Column::Duration];
 
-/// The number for spans without a service.
-const NO_SERVICE: u32 = u32::MAX;
-
 /// Returns false if `source` certainly has no producer and no consumer. Nothing is read.
 pub(super) fn may_have_messages(source: &SourceRef) -> bool {
     // The codes of the two kinds in OTLP.
@@ -102,25 +99,18 @@ impl<'a> Calls<'a> {
         (self.distance[row] > 0).then(|| row - self.distance[row] as usize)
     }
 
-    /// Returns true if the span of `row` was called by another service.
-    pub fn is_call(&self, row: usize) -> bool {
-        self.services.caller(self.distance, row).is_some()
+    /// Returns for each span whether another service has called it. Errors: `Exhausted`.
+    pub fn called(&self) -> Result<BooleanBuffer> {
+        self.frame.hold(self.frame.len() * size_of::<u32>())?;
+        Ok(self.services.called(self.distance))
     }
 
     /// Returns for each span whether it enters its service: its parent is missing or of another
     /// service. Errors: `Exhausted`.
     pub fn entries(&self) -> Result<BooleanArray> {
-        self.frame.hold(self.frame.len() * size_of::<u32>())?;
-        // The service of a span is needed for the span itself and for each of its children. So look
-        // it up only once.
-        let services = self.services.codes(NO_SERVICE);
-        // Without branches, because the processor cannot predict which spans are entries.
-        let is_entry = |row: usize| {
-            let distance = self.distance[row].max(0) as usize;
-            let (own, caller) = (services[row], services[row - distance]);
-            (distance == 0) | ((own != caller) & (own != NO_SERVICE) & (caller != NO_SERVICE))
-        };
-        Ok(BooleanArray::new(BooleanBuffer::collect_bool(self.frame.len(), is_entry), None))
+        let lacks_parent =
+            BooleanBuffer::collect_bool(self.frame.len(), |row| self.distance[row] <= 0);
+        Ok(BooleanArray::new(&lacks_parent | &self.called()?, None))
     }
 
     /// Returns the service of the parent of each of `rows`.

@@ -326,8 +326,8 @@ impl SqlScan {
             }
             SpanRows::Calls => {
                 frame.load(&load(&CALLS), metrics).await?;
-                let calls = Calls::of(frame)?;
-                return Ok(Selection::of(Some(chosen(kept, |row| calls.is_call(row)))));
+                let called = Calls::of(frame)?.called()?;
+                return Ok(Selection::of(rows_of(&(kept & &called))));
             }
             SpanRows::LlmCalls => {
                 let calls = LlmCalls::read(frame, group, kept, metrics).boxed().await?;

@@ -339,13 +339,19 @@ impl Attributes {
     }
 }
 
-/// What a span and those below it have.
+/// The kinds of spans that a part of a tree has, as bits.
 #[derive(Debug, Clone, Copy, Default)]
-struct Below {
+struct Marks(u8);
+
+impl Marks {
     /// A server span, or a span of another service.
-    callee: bool,
-    database_call: bool,
-    http_call: bool,
+    const CALLEE: u8 = 1;
+    const DATABASE_CALL: u8 = 2;
+    const HTTP_CALL: u8 = 4;
+
+    fn has_any(self, bits: u8) -> bool {
+        self.0 & bits != 0
+    }
 }
 
 /// The trees of a frame's spans.
@@ -357,8 +363,15 @@ struct Trees<'a> {
     attributes: Attributes,
     /// The spans whose parent is of another service.
     is_called: BooleanBuffer,
-    has_database_system: BooleanBuffer,
-    has_url: BooleanBuffer,
+    is_client: BooleanBuffer,
+    /// The client spans that name a database system.
+    is_database_call: BooleanBuffer,
+    /// The client spans that have a URL.
+    is_http_call: BooleanBuffer,
+}
+
+fn rows_of_kind(kinds: &[i32], kind: Kind) -> BooleanBuffer {
+    BooleanBuffer::collect_bool(kinds.len(), |row| kind_of(kinds[row]) == kind)
 }
 
 impl Trees<'_> {
@@ -366,38 +379,38 @@ impl Trees<'_> {
         (self.distances[row] > 0).then(|| row - self.distances[row] as usize)
     }
 
-    fn is_client(&self, row: usize) -> bool {
-        kind_of(self.kinds[row]) == Kind::Client
-    }
-
-    fn is_database_call(&self, row: usize) -> bool {
-        self.is_client(row) & self.has_database_system.value(row)
-    }
-
     /// Returns what lies below each span, and the number of its children.
-    fn below(&self) -> Vec<(Below, u32)> {
-        let mut all = vec![(Below::default(), 0_u32); self.kinds.len()];
-        // Spans are in pre-order, so a span is complete before its parent.
-        for row in (0..all.len()).rev() {
-            let Some(parent) = self.parent(row) else { continue };
-            let own = all[row].0;
-            let (above, children) = &mut all[parent];
-            *children += 1;
-            // Without branches, because the processor cannot predict the kinds of spans.
-            let is_server = kind_of(self.kinds[row]) == Kind::Server;
-            above.callee |= own.callee | is_server | self.is_called.value(row);
-            above.database_call |= own.database_call | self.is_database_call(row);
-            above.http_call |= own.http_call | (self.is_client(row) & self.has_url.value(row));
+    fn below(&self) -> (Vec<Marks>, Vec<u32>) {
+        let count = self.kinds.len();
+        let is_callee = &rows_of_kind(self.kinds, Kind::Server) | &self.is_called;
+        let mut own = vec![0_u8; count];
+        for (rows, bit) in [
+            (&is_callee, Marks::CALLEE),
+            (&self.is_database_call, Marks::DATABASE_CALL),
+            (&self.is_http_call, Marks::HTTP_CALL),
+        ] {
+            for row in rows.set_indices() {
+                own[row] |= bit;
+            }
         }
-        all
+        let mut below = vec![Marks::default(); count];
+        let mut children = vec![0_u32; count];
+        // Spans are in pre-order, so a span is complete before its parent.
+        for (row, bits) in own.into_iter().enumerate().rev() {
+            let Some(parent) = self.parent(row) else { continue };
+            let subtree = below[row].0 | bits;
+            below[parent].0 |= subtree;
+            children[parent] += 1;
+        }
+        (below, children)
     }
 
     /// Returns the role of a client span. Steps below it, such as `tcp.connect`, do not matter.
-    fn role(&self, row: usize, below: Below) -> Role {
-        let is_transport = || self.parent(row).is_some_and(|it| self.is_database_call(it));
-        let is_nested = below.callee
-            || below.database_call
-            || (!self.is_database_call(row) && (below.http_call || is_transport()));
+    fn role(&self, row: usize, below: Marks) -> Role {
+        let is_transport = || self.parent(row).is_some_and(|it| self.is_database_call.value(it));
+        let is_nested = below.has_any(Marks::CALLEE | Marks::DATABASE_CALL)
+            || (!self.is_database_call.value(row)
+                && (below.has_any(Marks::HTTP_CALL) || is_transport()));
         if is_nested { Role::Nested } else { Role::Call }
     }
 
@@ -413,19 +426,20 @@ impl Trees<'_> {
     /// above them, or a failed one beside them for the same server, has the failure. Some drivers have
     /// no span of their own for connecting.
     fn refusals(&self, chosen: &BooleanBuffer) -> Vec<usize> {
-        let is_failed = |row: &usize| status_of(self.statuses[*row]) == Status::Error;
-        let failed: Vec<usize> = chosen.set_indices().filter(is_failed).collect();
+        let is_failed = |row: usize| status_of(self.statuses[row]) == Status::Error;
+        let is_failed = chosen & &BooleanBuffer::collect_bool(chosen.len(), is_failed);
+        let failed: Vec<usize> = is_failed.set_indices().collect();
         let is_socket = |row: &usize| {
             kind_of(self.kinds[*row]) == Kind::Internal
                 && self.attributes.has_any(&[SERVER_ADDRESS, PEER_NAME], *row)
-                && self.parent(*row).is_none_or(|it| !self.is_client(it))
+                && self.parent(*row).is_none_or(|it| !self.is_client.value(it))
         };
         let mut sockets: Vec<usize> = failed.iter().copied().filter(is_socket).collect();
         if sockets.is_empty() {
             return sockets;
         }
         let place = |row: usize| (self.parent(row), self.attributes.server(row));
-        let clients = failed.into_iter().filter(|&row| self.is_client(row));
+        let clients = failed.into_iter().filter(|&row| self.is_client.value(row));
         let calls: HashSet<_> = clients.map(place).filter(|it| it.0.is_some()).collect();
         sockets.retain(|&row| {
             let (parent, (host, port)) = place(row);
@@ -438,23 +452,24 @@ impl Trees<'_> {
 
     /// Returns the client spans and the refusals among `chosen`.
     fn clients(&self, chosen: &BooleanBuffer) -> Vec<Client> {
-        let below = self.below();
+        let (below, children) = self.below();
         let mut is_answered = vec![false; below.len()];
-        let mut clients = Vec::new();
+        let is_client = chosen & &self.is_client;
+        let mut clients = Vec::with_capacity(is_client.count_set_bits());
         let called = chosen & &self.is_called;
         for row in called.set_indices() {
             if let Some(parent) = self.parent(row)
-                && (self.is_client(parent) || self.is_wrapper(parent, below[parent].1))
+                && (self.is_client.value(parent) || self.is_wrapper(parent, children[parent]))
             {
                 is_answered[parent] = true;
                 let callee = self.services.code(row);
                 clients.push(Client { row: parent, role: Role::Answered, callee });
             }
         }
-        let is_unanswered = |row: usize| self.is_client(row) & !is_answered[row];
-        let unanswered = chosen & &BooleanBuffer::collect_bool(below.len(), is_unanswered);
+        let unanswered =
+            &is_client & &BooleanBuffer::collect_bool(below.len(), |row| !is_answered[row]);
         for row in unanswered.set_indices() {
-            clients.push(Client { row, role: self.role(row, below[row].0), callee: None });
+            clients.push(Client { row, role: self.role(row, below[row]), callee: None });
         }
         for row in self.refusals(chosen) {
             clients.push(Client { row, role: Role::Refused, callee: None });
@@ -472,18 +487,25 @@ pub fn peers_of(
 ) -> Result<PeerSpans> {
     let attributes = Attributes::of(frame)?;
     let distances: &[i32] = frame.small_ints(Column::ParentDistance)?.values();
-    let is_called = |row: usize| services.caller(distances, row).is_some();
+    let kinds: &[i32] = frame.small_ints(Column::Kind)?.values();
+    let is_client = rows_of_kind(kinds, Kind::Client);
     let trees = Trees {
-        kinds: frame.small_ints(Column::Kind)?.values(),
+        kinds,
         distances,
         statuses: frame.small_ints(Column::StatusCode)?.values(),
         services,
-        is_called: BooleanBuffer::collect_bool(frame.len(), is_called),
-        has_database_system: attributes.rows_with(&DATABASE_SYSTEM, frame.len()),
-        has_url: attributes.rows_with(&URL, frame.len()),
+        is_called: services.called(distances),
+        is_database_call: &is_client & &attributes.rows_with(&DATABASE_SYSTEM, frame.len()),
+        is_http_call: &is_client & &attributes.rows_with(&URL, frame.len()),
+        is_client,
         attributes,
     };
     Ok(with_peers(&trees.clients(chosen), &trees.attributes, services))
+}
+
+/// Returns `numbers` as one, which is hashed in a single step. They must be below `u32::MAX`.
+fn packed(numbers: [Option<u32>; 4]) -> u128 {
+    numbers.into_iter().fold(0, |all, it| (all << 32) | u128::from(it.unwrap_or(u32::MAX)))
 }
 
 /// Returns those of `clients` that have a service and a peer.
@@ -493,7 +515,8 @@ fn with_peers(clients: &[Client], attributes: &Attributes, services: &ServiceCod
     let systems = attributes.first(clients, |form| form == TargetForm::Database, &mut namings);
     let naming_of = |number: Option<u32>| number.map_or(("", ""), |it| namings.values[it as usize]);
     // Thousands of spans share an address, so it is found by numbers, and its text is written only once.
-    let mut known: HashMap<_, u32> = HashMap::new();
+    let mut known: HashMap<(u128, u8), u32> = HashMap::new();
+    let mut ports: Distinct<(&str, Port<'_>)> = Distinct::new();
     let mut peers: Distinct<Peer> = Distinct::new();
     let mut spans = Vec::with_capacity(clients.len());
     for (at, &Client { row, role, callee }) in clients.iter().enumerate() {
@@ -501,7 +524,8 @@ fn with_peers(clients: &[Client], attributes: &Attributes, services: &ServiceCod
         let Some(client) = services.code(row).filter(|_| has_peer) else { continue };
         let (key, name) = naming_of(names[at]);
         let port = attributes.port(row, key);
-        let peer = known.entry((role, names[at], systems[at], callee, port)).or_insert_with(|| {
+        let numbers = [names[at], systems[at], callee, port.map(|it| ports.number_of(it))];
+        let peer = known.entry((packed(numbers), role as u8)).or_insert_with(|| {
             let (port_key, port) = port.map(|it| (it.0, it.1.literal())).unwrap_or_default();
             let (_, system) = naming_of(systems[at]);
             let callee = callee.map_or("", |code| services.names[code as usize].as_str());

@@ -2,11 +2,15 @@
 
 use arrow::{
     array::{Array, AsArray, Int32Array},
+    buffer::BooleanBuffer,
     datatypes::Int32Type,
 };
 use skein_base::error::{Error, Result};
 use skein_eval::Frame;
 use skein_spans::{read::Texts, schema::Column};
+
+/// The number for spans without a service.
+const NO_SERVICE: u32 = u32::MAX;
 
 /// The services of a frame's spans as numbers, in the order of their names. Equal names have the
 /// same number, even if the dictionary has them twice.
@@ -57,5 +61,19 @@ impl ServiceCodes {
     pub fn caller(&self, distances: &[i32], row: usize) -> Option<usize> {
         let parent = row.checked_sub(distances[row].max(0) as usize)?;
         (self.code(parent)? != self.code(row)?).then_some(parent)
+    }
+
+    /// Returns for each row whether it has a [caller](Self::caller). Takes 4 bytes per row meanwhile.
+    pub fn called(&self, distances: &[i32]) -> BooleanBuffer {
+        // The service of a span is needed for the span itself and for each of its children. So look
+        // it up only once.
+        let services = self.codes(NO_SERVICE);
+        // Without branches, because the processor cannot predict which spans are called.
+        BooleanBuffer::collect_bool(services.len(), |row| {
+            let parent = row.checked_sub(distances[row].max(0) as usize).unwrap_or(row);
+            let own = services[row];
+            let caller = services[parent];
+            (own != caller) & (own != NO_SERVICE) & (caller != NO_SERVICE)
+        })
     }
 }
