@@ -27,7 +27,7 @@ use skein_traceql::Status;
 use super::{
     arrays::{dictionary, only_used},
     columns::{Content, Selection, schema_of},
-    dependencies::thinned,
+    dependencies::OtherCalls,
     scan::SqlScan,
 };
 
@@ -64,8 +64,7 @@ pub(super) async fn peer_calls(
         frame.load(&with_urls, metrics).await?;
     }
     let calls = calls_in(scan, &frame, unit.group, &chosen)?;
-    let calls = Reservation::new("rows of a SQL scan", pool).attach(calls)?;
-    thinned(scan, calls, pool).map(Some)
+    Reservation::new("rows of a SQL scan", pool).attach(calls).map(Some)
 }
 
 fn calls_in(
@@ -75,8 +74,10 @@ fn calls_in(
     chosen: &BooleanBuffer,
 ) -> Result<RecordBatch> {
     let services = ServiceCodes::of(frame)?;
-    let PeerSpans { spans, peers } = peers_of(frame, &services, chosen)?;
-    frame.hold(spans.len() * (size_of::<PeerSpan>() + size_of::<u32>()))?;
+    let mut found = peers_of(frame, &services, chosen)?;
+    frame.hold(found.spans.len() * (size_of::<PeerSpan>() + size_of::<u32>()))?;
+    let others = OtherCalls::thin_peer_calls(scan, &services, &mut found);
+    let PeerSpans { spans, peers } = found;
     let rows = UInt32Array::from_iter_values(spans.iter().map(|span| span.row));
     let selection = Selection::of(Some(rows));
     let mut arrays: Vec<ArrayRef> = Vec::new();
@@ -111,5 +112,6 @@ fn calls_in(
         });
     }
     let options = RecordBatchOptions::new().with_row_count(Some(spans.len()));
-    Ok(RecordBatch::try_new_with_options(schema_of(&scan.columns), arrays, &options)?)
+    let calls = RecordBatch::try_new_with_options(schema_of(&scan.columns), arrays, &options)?;
+    others.without_times(scan, calls)
 }

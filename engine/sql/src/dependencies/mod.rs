@@ -34,7 +34,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, col, lit, when},
 };
 
-pub(crate) use self::{narrowing::narrow_graphs, thinning::thinned, window::edge_function};
+pub(crate) use self::{narrowing::narrow_graphs, thinning::OtherCalls, window::edge_function};
 use crate::{
     columns::WEIGHT,
     counting::Counting,

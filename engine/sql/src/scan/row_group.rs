@@ -13,7 +13,7 @@ use skein_spans::TraceId;
 use super::{SqlScan, bits_of, filtering::load, rows_of_traces};
 use crate::{
     columns::{Selection, schema_of},
-    dependencies::thinned,
+    dependencies::OtherCalls,
     groups::{Groups, Traces},
 };
 
@@ -111,11 +111,12 @@ impl SqlScan {
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Option<RecordBatch>> {
-        let Some(selected) = self.load_passing(frame, group, active, metrics).await? else {
+        let Some(mut selected) = self.load_passing(frame, group, active, metrics).await? else {
             return Ok(None);
         };
+        let others = OtherCalls::thin_calls(self, frame, &mut selected)?;
         let rows = self.batch(frame, group, &selected, &schema_of(&self.columns), pool)?;
-        thinned(self, rows, pool).map(Some)
+        others.without_times(self, rows).map(Some)
     }
 
     /// Selects the rows that pass the conditions, and loads their columns.
