@@ -18,9 +18,13 @@ use crate::{
 /// The slices of the overview.
 const SLICES: usize = 240;
 
-/// The size of the overview if the counts show no more errors or slow spans. It then only has to
-/// find what counts cannot show, such as waiting messages.
+/// The size of the overview if no candidate depends on it. It then only has to find what counts
+/// cannot show, such as waiting messages.
 const QUIET_SPANS_MAX: usize = 40_000;
+
+/// An operation is rare if the largest overview would have fewer of its spans. The read for a
+/// candidate finds more than that.
+const RARE_SPANS: f64 = 100.0;
 
 /// The slices of a candidate.
 const CANDIDATE_SLICES: usize = 80;
@@ -137,8 +141,7 @@ impl Sample {
             return Ok(sample);
         }
         let selection = if let Some(found) = &candidates {
-            let most = if found.is_empty() { QUIET_SPANS_MAX } else { usize::MAX };
-            sample.share = (spans_max as f64 / 2.0).min(most as f64) / total;
+            sample.share = overview_share(&sample.counts, found, spans_max);
             sample.slices = slices(&sample.times, sample.affordable(SLICES), sample.share);
             Selection::Slices(sample.slices.clone())
         } else {
@@ -418,6 +421,24 @@ impl Sample {
         self.spans.rows.extend(rows.iter().filter(|row| new.contains(&row.trace_id)).cloned());
         let added = Added { read: self.reads.len() - 1, candidate };
         self.added.extend(new.into_iter().map(|id| (id, added)));
+    }
+}
+
+/// Returns the part of the traces that the overview of a large window has.
+///
+/// Among thousands of rare operations, a few are candidates by chance in most windows. Each gets a read
+/// of its own, to which a larger overview would add little.
+fn overview_share(counts: &Counts, candidates: &[Candidate], spans_max: usize) -> f64 {
+    let total = counts.spans();
+    let largest = spans_max as f64 / 2.0 / total;
+    let is_rare = |candidate: &Candidate| {
+        let own = counts.operations.get(&candidate.operation);
+        own.is_some_and(|it| it.all.iter().sum::<f64>() * largest < RARE_SPANS)
+    };
+    if candidates.len() <= CANDIDATE_READS_MAX && candidates.iter().all(is_rare) {
+        largest.min(QUIET_SPANS_MAX as f64 / total)
+    } else {
+        largest
     }
 }
 

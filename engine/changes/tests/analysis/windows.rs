@@ -74,6 +74,23 @@ fn errors_that_are_too_rare_for_a_sample_are_found_in_the_counts() {
 }
 
 #[test]
+fn only_a_fault_of_a_frequent_operation_enlarges_the_overview() {
+    // The overview has either 40,000 spans or half of the 100,000 that may be read.
+    for (faulty, expected_spans) in [("audit", 38_000..42_000), ("shop", 48_000..52_000)] {
+        let frequent = (0..110_000).map(|at| ("shop", at));
+        let rare = (0..110_000).step_by(1000).map(|at| ("audit", at));
+        let store = store(frequent.chain(rare).map(|(service, at): (&'static str, u32)| {
+            span(service, f64::from(at) / 100.0, service == faulty && at >= 80_000)
+        }));
+        let changes = store.changes(START..START + 1100, 100_000);
+        let id = format!("errors:{faulty}:work");
+        assert!(changes.incidents.iter().any(|it| it.id == id), "{}", describe(&changes));
+        let spans = store.spans_read.load(Relaxed);
+        assert!(expected_spans.contains(&spans), "{faulty}: {spans}");
+    }
+}
+
+#[test]
 fn a_fault_that_returns_is_two_incidents() {
     let fails = |second: u32| (600..700).contains(&second) || second >= 1900;
     let store = store((0..2000).map(|second| span("a", f64::from(second), fails(second))));
