@@ -366,7 +366,7 @@ impl Sample {
                     traces * eighths as f64 / 8.0 / self.counts.between(operation, &times).max(1.0);
                 slices(&times, count * eighths / 8, share)
             });
-        Selection::Matches { filter: format!("{{ {condition} }}"), slices: slices.collect() }
+        Selection::Matches { filter: format!("{{ {condition} }}"), slices: merged(slices) }
     }
 
     async fn follow_links(
@@ -490,13 +490,30 @@ async fn zoom(
     }
 }
 
-/// Returns `count` slices in Unix nanoseconds that together cover the part `share` of `times`. Each
-/// has another place in its part of the time, so that they do not keep step with a periodic job.
+/// Merges adjacent slices. A source need not read the starts of spans that all lie in one slice.
+fn merged(slices: impl Iterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let mut slices: Vec<Range<u64>> = slices.collect();
+    slices.dedup_by(|next, kept| {
+        let is_adjacent = kept.end == next.start;
+        if is_adjacent {
+            kept.end = next.end;
+        }
+        is_adjacent
+    });
+    slices
+}
+
+/// Returns `count` slices in Unix nanoseconds that together cover the part `share` of `times`, or one
+/// if that is all of it. Each has another place in its part of the time, so that they do not keep step
+/// with a periodic job.
 fn slices(times: &Range<f64>, count: usize, share: f64) -> Vec<Range<u64>> {
     let (start, end) = ((times.start * 1e9) as u64, (times.end * 1e9) as u64);
     let spacing = end.saturating_sub(start) / count as u64;
     if spacing == 0 {
         return Vec::new();
+    }
+    if share >= 1.0 {
+        return std::iter::once(start..end).collect();
     }
     let width = ((spacing as f64 * share) as u64).clamp(1, spacing);
     let starts = (0..count as u64).map(|at| start + at * spacing + mix(at) % (spacing - width + 1));

@@ -182,19 +182,30 @@ impl Wanted {
 
     /// Returns the columns that the searches read from `source`.
     pub(super) fn needs(&self, source: &SourceRef) -> ColumnNeeds {
+        self.needs_with(source, matches!(self.timing, Timing::SpanStart(_)))
+    }
+
+    /// `is_by_span` adds the starts of the spans.
+    fn needs_with(&self, source: &SourceRef, is_by_span: bool) -> ColumnNeeds {
         let mut needs = self.search.needs(source);
         self.without.iter().for_each(|(search, _)| needs.add_all(&search.needs(source)));
-        needs.add_all(&self.needs_of_slices(source));
+        needs.add_all(&self.needs_of_slices(source, is_by_span));
         needs
     }
 
+    /// Returns true if only their own starts tell whether the spans of a row group lie in the slices.
+    fn needs_span_starts(&self, group: &RowGroup) -> bool {
+        matches!(&self.timing, Timing::SpanStart(slices)
+            if !covers(slices, group.trace_start_min, group.trace_end_max))
+    }
+
     /// Returns the columns that tell whether a row lies in a slice.
-    fn needs_of_slices(&self, source: &SourceRef) -> ColumnNeeds {
+    fn needs_of_slices(&self, source: &SourceRef, is_by_span: bool) -> ColumnNeeds {
         let mut needs = ColumnNeeds::default();
         if !matches!(self.timing, Timing::Overlap(_)) {
             FrameTraces::add_needs(&mut needs, source);
         }
-        if matches!(self.timing, Timing::SpanStart(_)) {
+        if is_by_span {
             needs.add(Column::StartOffset);
         }
         needs
@@ -210,7 +221,7 @@ impl Wanted {
         metrics: &ScanMetrics,
         pool: &Pool,
     ) -> Result<Vec<TraceMatch>> {
-        let expected = self.needs(source);
+        let expected = self.needs_with(source, self.needs_span_starts(&source.row_groups()[group]));
         let mut frame = Frame::new(source.clone(), group, None, pool).expecting(expected);
         let window = if let Timing::Overlap(window) = self.timing { Some(window) } else { None };
         let mut active = active_rows(&mut frame, group, window, excluded, metrics).await?;
@@ -239,7 +250,7 @@ impl Wanted {
     }
 
     /// Returns the traces of the slices, without spansets. The starts of traces are in the index, and
-    /// those of spans are decoded only where the filter has matched.
+    /// those of spans are decoded only where the filter has matched, unless one slice has them all.
     async fn find_in_slices(
         &self,
         slices: &[Range<u64>],
@@ -255,9 +266,9 @@ impl Wanted {
         if matches.count_set_bits() == 0 {
             return Ok(Vec::new());
         }
-        let needs = self.needs_of_slices(frame.source());
+        let is_by_span = self.needs_span_starts(&frame.source().row_groups()[group]);
+        let needs = self.needs_of_slices(frame.source(), is_by_span);
         frame.load_rows(&needs, &matches, metrics).await?;
-        let is_by_span = matches!(self.timing, Timing::SpanStart(_));
         let offsets = is_by_span.then(|| frame.ints(Column::StartOffset)).transpose()?;
         let is_in_slice = |start: i64| touches(slices, start as u64, start as u64);
         let traces = FrameTraces::of(frame)?;
@@ -307,4 +318,27 @@ fn rest_columns(source: &SourceRef, keys: &[Key<'_>]) -> Vec<Column> {
 fn touches(slices: &[Range<u64>], first: u64, last: u64) -> bool {
     let next = slices.partition_point(|slice| slice.end <= first);
     slices.get(next).is_some_and(|slice| slice.start <= last)
+}
+
+/// Returns true if one slice has all times from `first` to `last`.
+fn covers(slices: &[Range<u64>], first: u64, last: u64) -> bool {
+    let next = slices.partition_point(|slice| slice.end <= first);
+    slices.get(next).is_some_and(|slice| slice.start <= first && last < slice.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_covered_only_if_a_slice_has_each_of_them() {
+        let slices = [2..5, 6..7, 9..12];
+        for first in 0..14_u64 {
+            for last in first..14 {
+                let expected =
+                    (first..=last).all(|time| slices.iter().any(|it| it.contains(&time)));
+                assert_eq!(covers(&slices, first, last), expected, "{first} to {last}");
+            }
+        }
+    }
 }
