@@ -15,7 +15,7 @@
 //! | `recovery` | checks an earlier slowdown against the counts |
 //! | `source`, `spans` | the reads, and the table of spans that they fill |
 //! | `counts` | counts per step of time, and the candidates that they show |
-//! | `sample` | decides which traces are read |
+//! | `sample`, `slices` | decide which traces are read |
 //! | `forest` | spans as trees, in one fixed order |
 //! | `visits`, `nesting` | charge time and errors to services, also if spans are not nested as their work is |
 //! | `series` | the visits of each operation and service, by trace |
@@ -76,6 +76,7 @@ mod scan;
 mod selection;
 mod series;
 mod skew;
+mod slices;
 mod source;
 mod spans;
 mod statistics;

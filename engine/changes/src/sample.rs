@@ -10,13 +10,17 @@ use crate::{
     answers::Operation,
     counts::{Candidate, Counts},
     forest::Trace,
-    source::{Selection, SelectionSize, Source, mix, trace_rank},
+    slices::{EvenSteps, Grid, merged, rounded_share},
+    source::{Selection, SelectionSize, Source, trace_rank},
     spans::{Key, Row, Spans, TraceId},
     text::operation_condition,
 };
 
-/// The slices of the overview.
+/// About this many slices form the overview.
 const SLICES: usize = 240;
+
+/// The rates of the overview are compared in about this many steps, or in one per slice.
+const RATE_STEPS: usize = 120;
 
 /// The size of the overview if no candidate depends on it. It then only has to find what counts
 /// cannot show, such as waiting messages.
@@ -141,8 +145,8 @@ impl Sample {
             return Ok(sample);
         }
         let selection = if let Some(found) = &candidates {
-            sample.share = overview_share(&sample.counts, found, spans_max);
-            sample.slices = slices(&sample.times, sample.affordable(SLICES), sample.share);
+            sample.share = rounded_share(overview_share(&sample.counts, found, spans_max));
+            sample.slices = sample.grid().slices(sample.share);
             Selection::Slices(sample.slices.clone())
         } else {
             let all = window.start_unix_nano()..window.end_unix_nano() + 1;
@@ -210,9 +214,20 @@ impl Sample {
         if self.spans_in_window > SPANS_MANY { slices / 5 } else { slices }
     }
 
-    /// Returns a number of equal steps of `times` of which the overview has the same part each.
-    pub(crate) fn even_steps(&self) -> usize {
-        self.affordable(SLICES).min(SLICES / 2)
+    fn grid(&self) -> Grid {
+        Grid::new(&self.times, self.affordable(SLICES))
+    }
+
+    /// Returns steps of which the overview has the same part each. If the window was read whole, they
+    /// divide the Unix seconds `filled`. Otherwise they leave out the ends of `times` that fill no step.
+    pub(crate) fn even_steps(&self, filled: Range<f64>) -> EvenSteps {
+        let slices = self.affordable(SLICES);
+        let len = slices.min(RATE_STEPS);
+        if self.share < 1.0 {
+            return self.grid().steps(slices / len);
+        }
+        let step_seconds = ((filled.end - filled.start) / len as f64).max(1e-3);
+        EvenSteps { start: filled.start, step_seconds, len }
     }
 
     pub(crate) fn purpose(&self, trace: &Trace) -> Purpose<'_> {
@@ -350,7 +365,7 @@ impl Sample {
         let inside = within(episode.period.earliest)..within(episode.period.last);
         let count = self.affordable(CANDIDATE_SLICES);
         if candidate.slow_nanos.is_none() {
-            let slices = slices(&inside, count, traces / episode.inside.hits);
+            let slices = Grid::new(&inside, count).slices(traces / episode.inside.hits);
             return Selection::Matches {
                 filter: format!("{{ {condition} && status = error }}"),
                 slices,
@@ -364,7 +379,7 @@ impl Sample {
             [(before, 3), (inside, 4), (after, 1)].into_iter().flat_map(|(times, eighths)| {
                 let share =
                     traces * eighths as f64 / 8.0 / self.counts.between(operation, &times).max(1.0);
-                slices(&times, count * eighths / 8, share)
+                Grid::new(&times, count * eighths / 8).slices(share)
             });
         Selection::Matches { filter: format!("{{ {condition} }}"), slices: merged(slices) }
     }
@@ -488,34 +503,4 @@ async fn zoom(
         window = Window { start_seconds: start as u32, end_seconds: end as u32 };
         zooms += 1;
     }
-}
-
-/// Merges adjacent slices. A source need not read the starts of spans that all lie in one slice.
-fn merged(slices: impl Iterator<Item = Range<u64>>) -> Vec<Range<u64>> {
-    let mut slices: Vec<Range<u64>> = slices.collect();
-    slices.dedup_by(|next, kept| {
-        let is_adjacent = kept.end == next.start;
-        if is_adjacent {
-            kept.end = next.end;
-        }
-        is_adjacent
-    });
-    slices
-}
-
-/// Returns `count` slices in Unix nanoseconds that together cover the part `share` of `times`, or one
-/// if that is all of it. Each has another place in its part of the time, so that they do not keep step
-/// with a periodic job.
-fn slices(times: &Range<f64>, count: usize, share: f64) -> Vec<Range<u64>> {
-    let (start, end) = ((times.start * 1e9) as u64, (times.end * 1e9) as u64);
-    let spacing = end.saturating_sub(start) / count as u64;
-    if spacing == 0 {
-        return Vec::new();
-    }
-    if share >= 1.0 {
-        return std::iter::once(start..end).collect();
-    }
-    let width = ((spacing as f64 * share) as u64).clamp(1, spacing);
-    let starts = (0..count as u64).map(|at| start + at * spacing + mix(at) % (spacing - width + 1));
-    starts.map(|start| start..start + width).collect()
 }

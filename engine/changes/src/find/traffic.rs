@@ -13,6 +13,7 @@ use crate::{
     chart,
     sample::Sample,
     scan::{HITS_MIN, Period, SCORE_ERROR_MAX, score_min},
+    slices::EvenSteps,
     statistics::{self, surprise},
     text::{number, operation_condition},
     visits::{Role, Use, Visits},
@@ -82,10 +83,12 @@ fn of_overview<'a>(visits: &Visits<'a>, sample: &Sample) -> Vec<Rates<'a>> {
     }
     requests.retain(|(_, time)| *time <= sample.times.end);
     let Some((first, last)) = requests.first().zip(requests.last()) else { return Vec::new() };
-    let times = if is_whole { first.1..last.1 } else { sample.times.clone() };
-    let len = sample.even_steps();
-    let step_seconds = ((times.end - times.start) / len as f64).max(1e-3);
-    let step = |time: f64| (((time - times.start) / step_seconds) as usize).min(len - 1);
+    let EvenSteps { start, step_seconds, len } = sample.even_steps(first.1..last.1);
+    if !is_whole {
+        let times = start..start + len as f64 * step_seconds;
+        requests.retain(|(_, time)| times.contains(time));
+    }
+    let step = |time: f64| (((time - start) / step_seconds) as usize).min(len - 1);
     let mut services: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for (service, own) in forest.by_service(requests.iter().copied()) {
         let mut counts = vec![0.0; len];
@@ -94,7 +97,7 @@ fn of_overview<'a>(visits: &Visits<'a>, sample: &Sample) -> Vec<Rates<'a>> {
     }
     let steps = requests.iter().map(|&(_, time)| step(time));
     let filled = steps.clone().min().unwrap_or(0)..steps.max().map_or(0, |last| last + 1);
-    let start = times.start + filled.start as f64 * step_seconds;
+    let start = start + filled.start as f64 * step_seconds;
     rates(services, filled, start, step_seconds, sample.share)
 }
 
