@@ -6,12 +6,14 @@
 //! | `requests` | wrong parameters, tenants, limits, and the choice of the other traces |
 //! | `cost` | ten times the spans in a window cost hardly more |
 //! | `repeated` | a rule counts only the minutes that have changed, with the same result |
+//! | `refreshed` | the refresh of a sampled window reads few spans, with the same result |
 //! | `downsampled` | downsampled times are left out, and the answer says so |
 //! | `recordings` | the share of recorded faults that are found; run by hand |
 
 mod cost;
 mod downsampled;
 mod recordings;
+mod refreshed;
 mod repeated;
 mod requests;
 mod shop;

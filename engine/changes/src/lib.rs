@@ -102,7 +102,8 @@ pub use skein_traceql::Kind;
 pub use skew::clock_skew;
 pub use source::{CountSeries, Selection, SelectionSize, Source, Steps, trace_rank};
 pub use spans::{
-    AttributeId, Key, KeyId, Span, SpanId, Spans, TEXT_BYTES_MAX, TextId, ToTextId, TraceId, Value,
+    AttributeId, Excerpt, Excerpter, Key, KeyId, Span, SpanId, Spans, TEXT_BYTES_MAX, TextId,
+    ToTextId, TraceId, Value,
 };
 pub use text::operation_condition;
 

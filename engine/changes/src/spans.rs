@@ -1,5 +1,6 @@
 //! The table of spans that a [`Source`](crate::Source) fills. Each text is stored once.
 
+mod excerpt;
 mod texts;
 
 use std::ops::Range;
@@ -7,6 +8,7 @@ use std::ops::Range;
 use hashbrown::{HashMap, HashSet};
 use skein_traceql::Kind;
 
+pub use self::excerpt::{Excerpt, Excerpter};
 use self::texts::Texts;
 
 /// The id of a trace.
@@ -50,7 +52,7 @@ pub struct Span<'a, T = &'a str> {
 }
 
 /// The name of an attribute.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Key<'a> {
     /// An attribute of the span.
     Span(&'a str),
@@ -287,35 +289,6 @@ impl Spans {
     /// Returns whether there is no span.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
-    }
-
-    /// Adds the spans of `other` whose trace passes `keep`.
-    pub(crate) fn append(&mut self, other: &Self, keep: impl Fn(&TraceId) -> bool) {
-        other.incomplete.iter().for_each(|&key| self.set_incomplete(other.key_of(key)));
-        let mut known = vec![None; other.attributes.items.len()];
-        let mut attributes = Vec::new();
-        for row in other.rows.iter().filter(|row| keep(&row.trace_id)) {
-            attributes.clear();
-            for &id in other.attributes_of(row) {
-                let here = || self.attribute(other.key(id), other.value(id));
-                attributes.push(*known[id.0 as usize].get_or_insert_with(here));
-            }
-            self.push(Span {
-                trace_id: row.trace_id,
-                span_id: row.span_id,
-                parent_id: row.parent_id,
-                service: other.text(row.service),
-                name: other.text(row.name),
-                kind: row.kind,
-                failed: row.failed,
-                start_unix_nano: row.start_unix_nano,
-                duration_nanos: row.duration_nanos,
-                attributes: &attributes,
-                links: other.links_of(row),
-                matched: row.matched,
-                weight: row.weight,
-            });
-        }
     }
 
     /// Replaces the ids in all span names with a placeholder.

@@ -26,8 +26,10 @@
 //! [`Partial::to_batch`]: super::partial::Partial::to_batch
 
 mod rows;
+mod samples;
 
 use std::{
+    any::Any,
     ops::RangeInclusive,
     sync::{
         Arc,
@@ -75,7 +77,7 @@ const SWEEP_SECONDS: u64 = 10;
 struct Key {
     shape: Arc<str>,
     grid: Grid,
-    /// None for a baseline.
+    /// None for a baseline or a sample.
     origin: Option<Origin>,
     group: u32,
     /// Rows that are left out, because their traces also have spans in other sources and are read
@@ -134,6 +136,8 @@ enum Entry {
     /// The series are too large. Do not try again for [`TOO_LARGE_FOR`].
     TooLarge,
     Baseline(Arc<[u8]>),
+    /// See [`samples`]. It comes with its size in bytes.
+    Sample(Arc<dyn Any + Send + Sync>, usize),
 }
 
 /// How long the counts of a baseline are kept. An analysis looks back six hours.
@@ -148,7 +152,7 @@ const TOO_LARGE_FOR: Duration = Duration::from_secs(300);
 /// as long, because most statements are never repeated.
 const UNUSED_FOR: Duration = Duration::from_secs(300);
 
-/// Lets entries expire whose series are too large or come from merged traces, rows, and baselines.
+/// Lets entries expire whose series are too large or come from merged traces, and all without series.
 struct Expiring;
 
 impl Expiry<Key, Entry> for Expiring {
@@ -156,6 +160,7 @@ impl Expiry<Key, Entry> for Expiring {
         match entry {
             Entry::TooLarge => Some(TOO_LARGE_FOR),
             Entry::Baseline(_) => Some(BASELINE_FOR),
+            Entry::Sample(..) => Some(UNUSED_FOR),
             Entry::Kept(..) if key.grid == Grid::Rows => Some(UNUSED_FOR),
             Entry::Kept(..) => matches!(key.origin, Some(Origin::Merged(_))).then_some(UNUSED_FOR),
         }
@@ -170,7 +175,7 @@ impl Expiry<Key, Entry> for Expiring {
         _: Instant,
     ) -> Option<Duration> {
         match entry {
-            Entry::Kept(..) => left.map(|_| UNUSED_FOR),
+            Entry::Kept(..) | Entry::Sample(..) => left.map(|_| UNUSED_FOR),
             Entry::TooLarge | Entry::Baseline(_) => left,
         }
     }
@@ -363,7 +368,7 @@ impl PartialCache {
                 Found::Series(slot.to_query(&series.packed.unpack(batch::nothing())?)?)
             }
             Some(Entry::TooLarge) => Found::TooLarge,
-            Some(Entry::Baseline(_)) | None => Found::Nothing,
+            Some(Entry::Baseline(_) | Entry::Sample(..)) | None => Found::Nothing,
         })
     }
 
@@ -444,6 +449,7 @@ fn weight(key: &Key, entry: &Entry) -> u32 {
         }
         Entry::TooLarge => 0,
         Entry::Baseline(counts) => counts.len(),
+        Entry::Sample(_, bytes) => *bytes,
     };
     let key_bytes = size_of::<Key>() + key.shape.len() + size_of_val(&*key.excluded);
     u32::try_from(own + key_bytes + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)

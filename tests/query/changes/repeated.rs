@@ -23,12 +23,12 @@ use crate::{
     },
 };
 
-const SECOND: u64 = 1_000_000_000;
+pub(super) const SECOND: u64 = 1_000_000_000;
 
 /// A window with more spans is sampled.
 const UNSAMPLED_SPANS_MAX: u64 = 200_000;
 
-fn trace_of(minute: u64, count: u64, at: u64) -> u128 {
+pub(super) fn trace_of(minute: u64, count: u64, at: u64) -> u128 {
     (count << 40 | minute << 32 | at).into()
 }
 
@@ -46,7 +46,7 @@ fn spans_of(minute: u64, count: u64) -> SpanSet {
     set_of((0..count).map(span).collect())
 }
 
-fn set_of(spans: Vec<Span>) -> SpanSet {
+pub(super) fn set_of(spans: Vec<Span>) -> SpanSet {
     let request = otlp::request("shop", spans);
     let mut builder = SpanBuilder::default();
     skein_spans::otlp::decode::decode(&request.encode_to_vec(), &mut builder).unwrap();
@@ -54,7 +54,7 @@ fn set_of(spans: Vec<Span>) -> SpanSet {
 }
 
 /// Returns a window of 15 minutes, which touch 16 steps.
-fn window_from(first_minute: u64) -> Window {
+pub(super) fn window_from(first_minute: u64) -> Window {
     let start_seconds = (FIRST_SECOND + 60 * first_minute + 30) as u32;
     Window { start_seconds, end_seconds: start_seconds + 900 }
 }
@@ -99,10 +99,12 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     };
     let engine = new_engine();
     let saved = |minute, as_rule| saved_row_groups(&engine, &new_engine(), minute, as_rule);
-    // A fresh engine expects no change. So it samples with few attributes, and then searches the
-    // row groups of the window again for the evidence.
+    // A fresh engine expects no change. So it samples with few attributes, and then reads the row groups
+    // of the window again for the evidence. A cached sample saves further reads.
     let is_sampled = 16 * spans_per_minute > UNSAMPLED_SPANS_MAX;
-    let searched_again = |row_groups: u64| if is_sampled { row_groups } else { 0 };
+    let is_expected = |saved: u64, of_counts: u64, row_groups: u64| {
+        if is_sampled { saved >= of_counts + row_groups } else { saved == of_counts }
+    };
     (0..16).for_each(|minute| write(minute, spans_per_minute));
     assert_eq!(saved(0, false), 0);
     let (_, read) = wait(engine.changes_over(&engine, &tenant, window_from(0))).unwrap();
@@ -112,12 +114,12 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     // A row group is read for its number of spans, and then for its operations. Here a rule uses what
     // a page has counted, and then the page what the rule has.
     (16..18).for_each(|minute| write(minute, spans_per_minute));
-    assert_eq!(saved(2, true), 2 * (16 - 2) + searched_again(16));
+    let found = saved(2, true);
+    assert!(is_expected(found, 2 * (16 - 2), 16), "{found}");
 
-    // The two spans are 28 seconds apart, so their row group overlaps a time slice of the sample.
     write(5, 2);
-    let expected = 2 * 17 - 3 + searched_again(17);
-    assert_eq!(saved(2, false), expected, "late spans invalidate only their minute");
+    let found = saved(2, false);
+    assert!(is_expected(found, 2 * 17 - 3, 17), "late spans invalidate only their minute: {found}");
 
     if !ends_with_deletion {
         wait(indexer.run_indexing(&tenant));

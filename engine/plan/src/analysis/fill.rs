@@ -13,7 +13,7 @@ use skein_base::{
     memory::{Pool, Reservation},
     stop,
 };
-use skein_changes::{AttributeId, Key, Span, SpanId, Spans, TextId, ToTextId, TraceId};
+use skein_changes::{AttributeId, Excerpter, Key, Span, SpanId, Spans, TextId, ToTextId, TraceId};
 use skein_eval::vector::{kind_of, status_of};
 use skein_series::weights::of_tracestate;
 use skein_source::{SourceRef, read::read_reserved, stats::ScanMetrics};
@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     attribute_columns::{RowAttributes, encoded_attribute},
+    group_cache::Loaded,
     lowest_ranks::KeptTrace,
     wanted::Wanted,
 };
@@ -64,6 +65,7 @@ struct Table {
     /// of bytes for each row group is costly.
     by_address: HashMap<usize, usize>,
     resource_bytes: usize,
+    excerpter: Excerpter,
 }
 
 /// Fills one table from several tasks.
@@ -95,7 +97,8 @@ impl Filler {
         std::mem::take(&mut *self.table.lock()).spans
     }
 
-    /// Adds `traces` or parts, which lie in row group `group` in this order. Cost: at most one read.
+    /// Adds `traces` or parts, which lie in row group `group` in this order. Cost: at most one read,
+    /// of those that the cache lacks.
     /// Errors: those of the source, `Exhausted`.
     pub(super) async fn add(
         &self,
@@ -106,10 +109,18 @@ impl Filler {
     ) -> Result<()> {
         // This notes the large columns of the source, which must not depend on the traces that are read.
         let (columns, events) = wanted.columns(source);
-        let traces: Vec<&KeptTrace> = traces.iter().filter(|it| wanted.reads(it.id)).collect();
+        let mut traces: Vec<&KeptTrace> = traces.iter().filter(|it| wanted.reads(it.id)).collect();
         if traces.is_empty() {
             return Ok(());
         }
+        let slot = wanted.slot_of_spans(source, group);
+        let loaded = slot.as_ref().and_then(|slot| slot.get::<Loaded>()).unwrap_or_default();
+        self.add_loaded(&loaded, &mut traces)?;
+        if traces.is_empty() {
+            self.metrics.row_group_cached();
+            return Ok(());
+        }
+
         let mut ranges: Vec<Range<usize>> = Vec::new();
         let mut facts: Vec<RowFacts> = Vec::new();
         for KeptTrace { id, rows, matched, .. } in &traces {
@@ -138,8 +149,28 @@ impl Filler {
             read_reserved(&reading, source, group, &columns, &events, Some(&ranges), &self.metrics)
                 .await?;
         reading.grow(batch.num_rows() * ADDED_SPAN_BYTES)?;
-        let mut table = self.table.lock();
+        if wanted.is_found_by_starts() {
+            self.metrics.row_group(batch.num_rows() as u64);
+        }
+        let mut guard = self.table.lock();
+        let table = &mut *guard;
+        let first_span = table.spans.len();
         table.add(&batch, source, &facts, wanted.keys.as_deref())?;
+        if let Some(slot) = slot {
+            slot.put_loaded(&loaded, &traces, || table.excerpter.tail(&table.spans, first_span));
+        }
+        self.settle(table)
+    }
+
+    /// Adds those of `traces` that `loaded` has, and leaves the others. Errors: `Exhausted`, `Cancelled`.
+    fn add_loaded(&self, loaded: &Loaded, traces: &mut Vec<&KeptTrace>) -> Result<()> {
+        stop::check()?;
+        let mut table = self.table.lock();
+        loaded.serve(traces, &mut table.spans);
+        self.settle(&table)
+    }
+
+    fn settle(&self, table: &Table) -> Result<()> {
         self.memory.settle(table.spans.bytes() + table.resource_bytes)
     }
 }

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `counts` | spans per step of time and operation |
 //! | `cache` | what one analysis leaves for the next |
+//! | `group_cache` | what it has found and loaded in each row group |
 //! | `answers` | when an earlier answer is reused |
 //! | `wanted` | which traces a read asks for, and finding them in a row group |
 //! | `sample` | which blocks and row groups are read, so that the cost has a bound |
@@ -24,6 +25,7 @@ mod attribute_columns;
 mod cache;
 mod counts;
 mod fill;
+mod group_cache;
 mod large_columns;
 mod lowest_ranks;
 mod sample;
@@ -323,6 +325,7 @@ impl Reads<'_> {
                 keys: keys.map(Vec::from),
                 large: keys.is_none().then(LargeColumns::default),
                 read_ids: read_ids.clone(),
+                cached_for: Some(self.current().analysis.sources.clone()),
                 ..self.wanted(selection)?
             };
             samplers.push(Sampler::new(&self.current().analysis, wanted, *spans_max).await?);

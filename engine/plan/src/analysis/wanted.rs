@@ -19,13 +19,18 @@ use skein_series::traces::FrameTraces;
 use skein_source::{
     SourceRef,
     indexed::{Required, seconds_of},
+    set::SourceSet,
     split::all_columns,
     stats::ScanMetrics,
 };
 use skein_spans::schema::{Column, EventColumn, RestScope};
 use skein_traceql::QueryBody;
 
-use super::large_columns::LargeColumns;
+use super::{
+    cache::digest,
+    group_cache::{GroupSlot, Matches},
+    large_columns::LargeColumns,
+};
 use crate::{optimize::filter_terms, required::required_by};
 
 /// The memory of a [`TraceMatch`] with one spanset, without its rows.
@@ -49,9 +54,9 @@ pub(super) fn search(query: &str) -> Result<SpansetPipeline> {
 pub(super) enum Timing {
     /// The trace overlaps the window, as in a search.
     Overlap(Window),
-    /// The trace starts in one of the slices. The search must be a filter on single spans.
+    /// The trace starts in one of the slices. The search must be `{ }`.
     TraceStart(Vec<Range<u64>>),
-    /// Such a filter sees only the spans that start in one of the slices.
+    /// The search is a filter on single spans, and sees only those that start in one of the slices.
     SpanStart(Vec<Range<u64>>),
 }
 
@@ -72,6 +77,8 @@ pub(super) struct Wanted {
     pub(super) large: Option<LargeColumns>,
     /// The sorted ids of the sampled traces to read. With None, all sampled traces are read.
     pub(super) read_ids: Option<Arc<[TraceId]>>,
+    /// The sources whose cache keeps what is found and loaded. Must be None with `marks_matches`.
+    pub(super) cached_for: Option<Arc<SourceSet>>,
 }
 
 impl Wanted {
@@ -86,6 +93,7 @@ impl Wanted {
             keys: None,
             large: None,
             read_ids: None,
+            cached_for: None,
         }
     }
 
@@ -117,6 +125,25 @@ impl Wanted {
     /// Returns false if a trace that the sample has chosen need not be read.
     pub(super) fn reads(&self, id: u128) -> bool {
         self.read_ids.as_ref().is_none_or(|ids| ids.binary_search(&id.to_be_bytes()).is_ok())
+    }
+
+    /// Returns true if the search needs only the starts of traces, which the index of a block has. A row
+    /// group then counts as read only if spans are loaded from it.
+    pub(super) fn is_found_by_starts(&self) -> bool {
+        matches!(self.timing, Timing::TraceStart(_))
+    }
+
+    /// Returns the place in the cache for the spans that are loaded from a row group.
+    pub(super) fn slot_of_spans(&self, source: &SourceRef, group: usize) -> Option<GroupSlot<'_>> {
+        let sources = self.cached_for.as_deref()?;
+        let columns = digest((&self.keys, self.large.is_some()));
+        GroupSlot::of(sources, source, group, format_args!("spans {columns}"))
+    }
+
+    /// Returns the place in the cache for the [`Matches`] of a row group.
+    fn slot_of_matches(&self, source: &SourceRef, group: usize) -> Option<GroupSlot<'_>> {
+        let sources = self.cached_for.as_deref()?;
+        GroupSlot::of(sources, source, group, format_args!("matches {}", self.search))
     }
 
     /// Returns the columns of `source` that are read for the traces of the sample.
@@ -232,9 +259,14 @@ impl Wanted {
         }
         let mut found = match &self.timing {
             Timing::Overlap(_) => {
+                metrics.row_group(frame.len() as u64);
                 self.search.run(&mut frame, group, &active, usize::MAX, metrics).await?
             }
-            Timing::TraceStart(slices) | Timing::SpanStart(slices) => {
+            _ if active.count_set_bits() == 0 => Vec::new(),
+            Timing::TraceStart(slices) => {
+                self.find_by_starts(slices, &mut frame, &active, metrics).await?
+            }
+            Timing::SpanStart(slices) => {
                 self.find_in_slices(slices, &mut frame, group, &active, metrics).await?
             }
         };
@@ -245,12 +277,32 @@ impl Wanted {
             let unwanted: HashSet<u128> = unwanted.iter().map(|trace| trace.id).collect();
             found.retain(|trace| !unwanted.contains(&trace.id));
         }
-        metrics.row_group(frame.len() as u64);
         Ok(found)
     }
 
-    /// Returns the traces of the slices, without spansets. The starts of traces are in the index, and
-    /// those of spans are decoded only where the filter has matched, unless one slice has them all.
+    /// Returns the traces that start in the slices, without spansets.
+    async fn find_by_starts(
+        &self,
+        slices: &[Range<u64>],
+        frame: &mut Frame,
+        active: &BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<Vec<TraceMatch>> {
+        let needs = self.needs_of_slices(frame.source(), false);
+        frame.load_rows(&needs, active, metrics).await?;
+        let traces = FrameTraces::of(frame)?;
+        let mut found = Vec::new();
+        for (start, rows) in traces.iter() {
+            if touches(slices, start as u64, start as u64)
+                && rows.clone().any(|row| active.value(row))
+            {
+                found.push(whole_trace(&traces, rows));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the traces with a matching span that starts in the slices, without spansets.
     async fn find_in_slices(
         &self,
         slices: &[Range<u64>],
@@ -259,35 +311,71 @@ impl Wanted {
         active: &BooleanBuffer,
         metrics: &ScanMetrics,
     ) -> Result<Vec<TraceMatch>> {
-        let [filter] = self.search.filters() else {
-            return Err(Error::internal("a search in time slices must be a single filter"));
-        };
-        let matches = filter_rows(filter, frame, group, active, metrics).await?;
-        if matches.count_set_bits() == 0 {
+        let matches = self.matches(frame, group, active, metrics).await?;
+        if matches.rows.is_empty() {
             return Ok(Vec::new());
         }
-        let is_by_span = self.needs_span_starts(&frame.source().row_groups()[group]);
-        let needs = self.needs_of_slices(frame.source(), is_by_span);
-        frame.load_rows(&needs, &matches, metrics).await?;
-        let offsets = is_by_span.then(|| frame.ints(Column::StartOffset)).transpose()?;
-        let is_in_slice = |start: i64| touches(slices, start as u64, start as u64);
         let traces = FrameTraces::of(frame)?;
         let mut found = Vec::new();
+        let mut next = 0;
         for (start, rows) in traces.iter() {
-            let mut matching = rows.clone().filter(|&row| matches.value(row));
-            let is_wanted = match offsets {
-                Some(offsets) => {
-                    matching.any(|row| is_in_slice(start.wrapping_add(offsets.value(row))))
-                }
-                None => is_in_slice(start) && matching.next().is_some(),
-            };
+            let first = next;
+            next += matches.rows[first..].iter().take_while(|&&row| row < rows.end as u32).count();
+            // Without the offsets, one slice has all spans of the row group.
+            let is_wanted = (first..next).any(|at| {
+                let offset = matches.start_offsets.as_ref().map_or(0, |offsets| offsets[at]);
+                let time = start.wrapping_add(offset) as u64;
+                active.value(matches.rows[at] as usize) && touches(slices, time, time)
+            });
             if is_wanted {
-                let id = u128::from_be_bytes(traces.of_row(rows.start).0.0);
-                let rows = rows.start as u32..rows.end as u32;
-                found.push(TraceMatch { id, rows, spansets: Vec::new() });
+                found.push(whole_trace(&traces, rows));
             }
         }
         Ok(found)
+    }
+
+    /// Returns at least the `active` spans that match the filter, and prepares `frame` for
+    /// [`FrameTraces`]. Their starts are decoded unless one slice has them all.
+    async fn matches(
+        &self,
+        frame: &mut Frame,
+        group: usize,
+        active: &BooleanBuffer,
+        metrics: &ScanMetrics,
+    ) -> Result<Arc<Matches>> {
+        let [filter] = self.search.filters() else {
+            return Err(Error::internal("a search in time slices must be a single filter"));
+        };
+        let source = frame.source().clone();
+        let is_by_span = self.needs_span_starts(&source.row_groups()[group]);
+        let slot = self.slot_of_matches(&source, group).filter(|_| source.traces().has_starts());
+        if let Some(kept) = slot.as_ref().and_then(|slot| slot.get::<Matches>())
+            && (!is_by_span || kept.start_offsets.is_some() || kept.rows.is_empty())
+        {
+            metrics.row_group_cached();
+            return Ok(kept);
+        }
+
+        // The next analysis may exclude other rows.
+        let searched =
+            if slot.is_some() { BooleanBuffer::new_set(frame.len()) } else { active.clone() };
+        let matching = filter_rows(filter, frame, group, &searched, metrics).await?;
+        metrics.row_group(frame.len() as u64);
+        let rows: Box<[u32]> = matching.set_indices().map(|row| row as u32).collect();
+        let mut start_offsets: Option<Box<[i64]>> = None;
+        if !rows.is_empty() {
+            let needs = self.needs_of_slices(&source, is_by_span);
+            frame.load_rows(&needs, &matching, metrics).await?;
+            if is_by_span {
+                let offsets = frame.ints(Column::StartOffset)?;
+                start_offsets = Some(rows.iter().map(|&row| offsets.value(row as usize)).collect());
+            }
+        }
+        let matches = Arc::new(Matches { rows, start_offsets });
+        if let Some(slot) = slot {
+            slot.put_matches(&matches);
+        }
+        Ok(matches)
     }
 
     /// Returns the rows that the wanted ids have in a row group, or None if any id will do.
@@ -298,6 +386,11 @@ impl Wanted {
         let own = found.filter(|rows| first <= rows.start && rows.end <= end);
         Some(own.map(|rows| rows.start - first..rows.end - first).collect())
     }
+}
+
+fn whole_trace(traces: &FrameTraces<'_>, rows: Range<usize>) -> TraceMatch {
+    let id = u128::from_be_bytes(traces.of_row(rows.start).0.0);
+    TraceMatch { id, rows: rows.start as u32..rows.end as u32, spansets: Vec::new() }
 }
 
 /// Returns the columns for those span attributes of `keys` that have no column of their own. The whole

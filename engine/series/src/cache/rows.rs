@@ -122,6 +122,11 @@ impl PartialCache {
         {
             return false;
         }
+        self.has_room()
+    }
+
+    /// Returns true if rows and samples may enter. May evict idle entries.
+    pub fn has_room(&self) -> bool {
         let full_bytes = self.bytes_max - self.bytes_max / RESERVED_PART;
         self.evict_idle_from(full_bytes, self.age_seconds());
         // Without this, the size would lack the latest entries.

@@ -11,7 +11,7 @@
 //! | `scattered_traces` | which traces lie in several blocks | `split_cache_bytes` |
 //! | `settled_copies` | which unindexed traces have spans in indexed blocks | `split_cache_bytes` |
 //! | `periods` | sections of index segments | that of the catalog |
-//! | `partial_series` | partial series of metrics queries; rows of SQL scans | `partial_cache_bytes` |
+//! | `partial_series` | partial series of metrics queries; rows of SQL scans; counts and samples of incident detection | `partial_cache_bytes` |
 
 use std::{hash::Hash, sync::Arc};
 
