@@ -1,13 +1,16 @@
 //! The numbers of spans per step of time, and the candidates for incidents that they show.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::Range,
+};
 
 use skein_base::{error::Result, time::Window};
 
 use crate::{
     answers::Operation,
     names::folded,
-    scan::{self, Cell, Episode, HITS_MIN, OBSERVATIONS_MIN, Period, Rule, Tally},
+    scan::{self, Cell, Episode, OBSERVATIONS_MIN, Period, Rule, Tally},
     source::{CountSeries, Source, Steps},
     visits::EXPORT_SECONDS,
 };
@@ -29,6 +32,8 @@ const SLOW_FACTOR: f64 = 3.0;
 pub(crate) struct Counts {
     pub(crate) steps: Steps,
     pub(crate) operations: BTreeMap<Operation, OperationCounts>,
+    /// The spans of all operations, per step.
+    totals: Vec<f64>,
 }
 
 /// Numbers of spans per step.
@@ -44,21 +49,32 @@ impl OperationCounts {
         Self { all: vec![0.0; len], failed: vec![0.0; len], durations: BTreeMap::new() }
     }
 
-    fn add(&mut self, series: &CountSeries) {
-        let len = self.all.len();
-        let add = |sums: &mut [f64]| {
-            sums.iter_mut().zip(&series.counts).for_each(|(sum, &count)| *sum += count as f64);
-        };
-        add(&mut self.all);
-        let bucket = self.durations.entry(series.duration_nanos_max);
-        add(bucket.or_insert_with(|| vec![0.0; len]));
+    fn add(&mut self, series: CountSeries) {
+        // This reuses the allocation, of which a large tenant has tens of thousands.
+        let mut counts: Vec<f64> = series.counts.into_iter().map(|count| count as f64).collect();
+        counts.resize(self.all.len(), 0.0);
+        add_each(&mut self.all, &counts);
         if series.failed {
-            add(&mut self.failed);
+            add_each(&mut self.failed, &counts);
+        }
+        match self.durations.entry(series.duration_nanos_max) {
+            Entry::Occupied(bucket) => add_each(bucket.into_mut(), &counts),
+            Entry::Vacant(bucket) => {
+                bucket.insert(counts);
+            }
         }
     }
 
-    fn longest_seconds(&self, step: usize) -> f64 {
-        self.durations.iter().rfind(|it| it.1[step] > 0.0).map_or(0.0, |it| *it.0 as f64 / 1e9)
+    /// Returns the upper bound of the durations in each of `steps`.
+    fn longest_seconds(&self, steps: &Range<usize>) -> Vec<f64> {
+        let mut longest = vec![0.0; steps.len()];
+        for (&nanos, counts) in &self.durations {
+            let seconds = nanos as f64 / 1e9;
+            for (longest, &count) in longest.iter_mut().zip(&counts[steps.clone()]) {
+                *longest = if count > 0.0 { seconds } else { *longest };
+            }
+        }
+        longest
     }
 
     /// Returns the upper bounds of the duration buckets.
@@ -78,6 +94,10 @@ impl OperationCounts {
         };
         Tally { hits, all: sum(&self.all) }
     }
+}
+
+fn add_each(sums: &mut [f64], counts: &[f64]) {
+    sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
 }
 
 /// An operation whose spans fail more often or take longer. It may be a caller of the origin.
@@ -106,17 +126,30 @@ impl Counts {
         Self::in_steps(source, Steps { start_seconds, step_seconds, len }).await
     }
 
+    pub(crate) fn empty(steps: Steps) -> Self {
+        Self { steps, operations: BTreeMap::new(), totals: vec![0.0; steps.len] }
+    }
+
     pub(crate) async fn in_steps(source: &dyn Source, steps: Steps) -> Result<Self> {
-        let len = steps.len;
-        let mut operations = BTreeMap::new();
-        let found = source.counts(steps).await?;
-        for own in found.chunk_by(|a, b| a.service == b.service && a.name == b.name) {
-            let operation =
-                Operation { service: own[0].service.clone(), operation: folded(&own[0].name) };
-            let counts = operations.entry(operation).or_insert_with(|| OperationCounts::new(len));
-            own.iter().for_each(|series| counts.add(series));
+        let mut counts = Self::empty(steps);
+        let mut found = source.counts(steps).await?.into_iter().peekable();
+        while let Some(mut first) = found.next() {
+            let service = std::mem::take(&mut first.service);
+            let name = std::mem::take(&mut first.name);
+            let operation = Operation { service: service.clone(), operation: folded(&name) };
+            let own = counts
+                .operations
+                .entry(operation)
+                .or_insert_with(|| OperationCounts::new(steps.len));
+            own.add(first);
+            while let Some(series) = found.next_if(|it| it.service == service && it.name == name) {
+                own.add(series);
+            }
         }
-        Ok(Self { steps, operations })
+        for own in counts.operations.values() {
+            add_each(&mut counts.totals, &own.all);
+        }
+        Ok(counts)
     }
 
     /// Appends the counts of a later time, whose steps divide these steps.
@@ -132,9 +165,12 @@ impl Counts {
                 sums.resize(len, 0.0);
             }
         }
+        let places: Vec<usize> = (0..later.steps.len).map(index).collect();
         let add = |sums: &mut [f64], counts: &[f64]| {
-            counts.iter().enumerate().for_each(|(step, count)| sums[index(step)] += count);
+            places.iter().zip(counts).for_each(|(&place, count)| sums[place] += count);
         };
+        self.totals.resize(len, 0.0);
+        add(&mut self.totals, &later.totals);
         for (operation, counts) in &later.operations {
             // Over a longer time, a service may have too many names to be counted by name.
             let whole = Operation { service: operation.service.clone(), operation: String::new() };
@@ -171,14 +207,13 @@ impl Counts {
     }
 
     pub(crate) fn spans(&self) -> f64 {
-        self.operations.values().flat_map(|counts| &counts.all).sum()
+        self.totals.iter().sum()
     }
 
     /// Returns the steps from the first to the last that has spans.
     pub(crate) fn filled(&self) -> Range<usize> {
-        let has_spans = |&step: &usize| self.operations.values().any(|it| it.all[step] > 0.0);
-        let first = (0..self.steps.len).find(has_spans).unwrap_or(0);
-        first..(0..self.steps.len).rfind(has_spans).map_or(0, |last| last + 1)
+        let first = self.totals.iter().position(|&spans| spans > 0.0).unwrap_or(0);
+        first..self.totals.iter().rposition(|&spans| spans > 0.0).map_or(0, |last| last + 1)
     }
 
     /// Returns the spans of an operation between two times, as if they were even within a step.
@@ -207,14 +242,16 @@ impl Counts {
         let mut candidates = Vec::new();
         // The number of spans in the last step shows how much of it has passed. A step is evidence of a
         // recovery once its first half is complete.
-        let last = self.filled().end.saturating_sub(1);
-        let spans =
-            |step: usize| self.operations.values().filter_map(|it| it.all.get(step)).sum::<f64>();
+        let filled = self.filled();
+        let last = filled.end.saturating_sub(1);
+        let spans = |step: usize| self.totals.get(step).copied().unwrap_or(0.0);
         let passed = (spans(last) / spans(last.saturating_sub(1)).max(1.0)).min(1.0);
         let until = self.steps.time(last) + (passed - 0.5) * f64::from(self.steps.step_seconds)
             - EXPORT_SECONDS;
         for (operation, counts) in &self.operations {
-            if counts.all.iter().sum::<f64>() < OBSERVATIONS_MIN {
+            let all = &counts.all[filled.clone()];
+            let total: f64 = all.iter().sum();
+            if total < OBSERVATIONS_MIN {
                 continue;
             }
             let candidate = |slow_nanos, episode| Candidate {
@@ -222,20 +259,21 @@ impl Counts {
                 slow_nanos,
                 episode,
             };
-            let longest: Vec<f64> =
-                (0..self.steps.len).map(|step| counts.longest_seconds(step)).collect();
+            let longest = counts.longest_seconds(&filled);
             let episodes_of = |hits: &[f64], factor: f64| {
-                if hits.iter().sum::<f64>() < HITS_MIN {
+                let whole = Tally { hits: hits.iter().sum(), all: total };
+                if !whole.may_have_rise(factor) {
                     return Vec::new();
                 }
-                self.episodes(&self.cells(hits, counts, &longest), factor, until, margin)
+                self.episodes(&self.cells(filled.start, hits, all, &longest), factor, until, margin)
             };
-            let errors = episodes_of(&counts.failed, ERRORS_FACTOR);
+            let errors = episodes_of(&counts.failed[filled.clone()], ERRORS_FACTOR);
             candidates.extend(errors.into_iter().map(|episode| candidate(None, episode)));
 
-            let mut slow = counts.all.clone();
+            let mut slow = all.to_vec();
             let mut slowdowns = Vec::new();
             for (&nanos_max, faster) in &counts.durations {
+                let faster = &faster[filled.clone()];
                 slow.iter_mut().zip(faster).for_each(|(slow, faster)| *slow -= faster);
                 let episodes = episodes_of(&slow, SLOW_FACTOR);
                 slowdowns.extend(episodes.into_iter().map(|it| candidate(Some(nanos_max), it)));
@@ -249,13 +287,13 @@ impl Counts {
         candidates
     }
 
-    /// Returns the steps in which an operation has spans. `longest` has the seconds of the longest
-    /// span of each step.
-    fn cells(&self, hits: &[f64], counts: &OperationCounts, longest: &[f64]) -> Vec<Cell> {
+    /// Returns the steps in which an operation has spans. The lists begin with step `first`. `longest`
+    /// has the seconds of the longest span of each step.
+    fn cells(&self, first: usize, hits: &[f64], all: &[f64], longest: &[f64]) -> Vec<Cell> {
         let mut cells = Vec::with_capacity(hits.len());
-        let steps = hits.iter().zip(&counts.all).enumerate();
+        let steps = hits.iter().zip(all).enumerate();
         cells.extend(steps.filter(|(_, (_, all))| **all > 0.0).map(|(at, (&hits, &all))| Cell {
-            time: self.steps.time(at),
+            time: self.steps.time(first + at),
             tally: Tally { hits, all },
             seconds: if hits > 0.0 { longest[at] } else { 0.0 },
             waited: 0.0,

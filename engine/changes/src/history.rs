@@ -1,7 +1,7 @@
 //! The baseline from before the window: span counts of the preceding hours, and of the same time
 //! yesterday and last week. It reads no traces.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::ops::Range;
 
 use skein_base::{
     error::{ErrorKind, Result},
@@ -110,7 +110,7 @@ impl History {
         let steps = steps_before(source, window, present, LOOKBACK_SECONDS, step_seconds);
         let counts = within_limits(Counts::in_steps(source, steps).await)?;
         let is_partial = counts.is_none();
-        let mut counts = counts.unwrap_or(Counts { steps, operations: BTreeMap::new() });
+        let mut counts = counts.unwrap_or_else(|| Counts::empty(steps));
         let (past, mut suspects, mut late_suspects) = (counts.filled(), Vec::new(), Vec::new());
         if !past.is_empty() {
             counts.append(present);

@@ -165,7 +165,8 @@ impl Sample {
             sample.share = sample.share.min(sample.spans.len().max(1) as f64 / (total + 1.0));
         }
 
-        let mut known: HashSet<TraceId> = sample.spans.rows.iter().map(|it| it.trace_id).collect();
+        let runs = sample.spans.rows.chunk_by(|a, b| a.trace_id == b.trace_id);
+        let mut known: HashSet<TraceId> = runs.map(|run| run[0].trace_id).collect();
         if sample.share < 1.0 {
             if is_whole {
                 sample.candidates = sample.counts.candidates();

@@ -96,6 +96,14 @@ impl Tally {
         usual.hits > 0.0 && (self.share() < 2.0 * usual.share() || evidence < ODDS.ln())
     }
 
+    /// Returns false if no part of these observations can have `factor` times the share of the others.
+    /// No share is above 1, so that of the others is at most the inverse of `factor`.
+    pub(crate) fn may_have_rise(self, factor: f64) -> bool {
+        self.hits >= HITS_MIN
+            && self.all >= OBSERVATIONS_MIN
+            && (self.all - self.hits) * factor >= OUTSIDE_MIN * (factor - 1.0)
+    }
+
     /// The share, but never 0 or 1.
     fn estimate(self) -> f64 {
         (self.hits + 0.5) / (self.all + 1.0)
@@ -217,7 +225,7 @@ pub(crate) fn episodes(cells: &[Cell], rule: Rule) -> Vec<Episode> {
 /// Like [`episodes`], but the dispersion ignores `margin` cells on both sides of each start and end.
 pub(crate) fn episodes_with_margin(cells: &[Cell], rule: Rule, margin: usize) -> Vec<Episode> {
     let whole = cells.iter().fold(Tally::default(), |sum, cell| sum.plus(cell.tally));
-    if whole.hits < HITS_MIN || whole.all < OBSERVATIONS_MIN {
+    if !whole.may_have_rise(rule.factor) {
         return Vec::new();
     }
     let mut scan = Scan::new(cells, rule);
