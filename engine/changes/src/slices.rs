@@ -129,9 +129,9 @@ mod tests {
 
     #[test]
     fn a_moved_window_with_more_spans_needs_no_new_slice_in_the_old_time() {
-        let old = Grid::new(&(START..START + 3600.0), 240).slices(0.1);
+        let old = Grid::new(&(START..START + 3600.0), 240).slices(0.095);
         let old_end = ((START + 3600.0) * 1e9) as u64;
-        for share in [0.101, 0.1, 0.08, 0.01] {
+        for share in [0.099, 0.095, 0.08, 0.01] {
             let new = Grid::new(&(START + 60.0..START + 3630.0), 240).slices(share);
             for slice in new.iter().filter(|slice| slice.end < old_end) {
                 assert!(old.iter().any(|it| it.start <= slice.start && slice.end <= it.end));
