@@ -43,6 +43,7 @@
 //! | `wildcard` | faster planning of `SELECT *` over many columns |
 //! | `rollups` | aggregates from rollup tables |
 //! | `per_trace` | joins and aggregations on `trace_id`, one row group at a time |
+//! | `row_group_plan` | runs a plan over the rows of one row group |
 //! | `grouping` | faster `GROUP BY` for texts |
 //! | `distinct_counts` | faster `count(DISTINCT …)` of texts with `GROUP BY` |
 //! | `distinct_strings` | the accumulators of `count(DISTINCT …)` for strings |
@@ -116,6 +117,7 @@ mod planning;
 pub mod pushdown;
 pub mod read_columns;
 mod rollups;
+mod row_group_plan;
 mod running;
 mod sandbox;
 pub mod scan;

@@ -43,10 +43,11 @@ use skein_plan::scan::SourceScanExec;
 use skein_source::scan_plan::TraceIds;
 use skein_spans::TraceId;
 
-use self::scan::{Input, InputExec, PerTraceScan};
+use self::scan::{Input, PerTraceScan};
 use crate::{
     columns::Content,
     grouping::GroupByCodes,
+    row_group_plan::InputExec,
     scan::{SpanRows, SqlScan},
 };
 

@@ -4,18 +4,8 @@ use std::{fmt, sync::Arc};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::{
-    common::{
-        DataFusionError, JoinType, Result as DataFusionResult,
-        tree_node::{Transformed, TreeNode},
-    },
-    execution::TaskContext,
-    physical_plan::{
-        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
-        coop::make_cooperative,
-        execution_plan::{EmissionType, reset_plan_states},
-        joins::{HashJoinExec, PartitionMode},
-        stream::RecordBatchStreamAdapter,
-    },
+    common::Result as DataFusionResult,
+    physical_plan::{DisplayFormatType, execution_plan::EmissionType},
 };
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
@@ -26,10 +16,7 @@ use skein_base::{
     time::Window,
 };
 use skein_eval::ColumnNeeds;
-use skein_plan::{
-    node::leaf_node,
-    scan::{Partition, ScanWork},
-};
+use skein_plan::scan::{Partition, ScanWork};
 use skein_query::ScanStats;
 use skein_source::{
     SourceRef,
@@ -43,8 +30,8 @@ use skein_traceql::ast::FieldExpr;
 use super::Plan;
 use crate::{
     error::sql_error,
-    guards::guarded,
-    scan::{CachedRows, RowChoice, SqlScan, slices},
+    row_group_plan::{execute_over, write_plan},
+    scan::{CachedRows, RowChoice, SqlScan},
 };
 
 /// The rows of each input in one row group.
@@ -64,7 +51,7 @@ pub(super) struct Input {
 #[derive(Debug)]
 pub(super) struct PerTraceScan {
     pub(super) sources: Arc<SourceSet>,
-    /// Has one [`InputExec`] per input, in the same order.
+    /// Has one `InputExec` per input, in the same order.
     pub(super) plan: Plan,
     pub(super) inputs: Vec<Input>,
     /// The traces that lie in several row groups, ascending.
@@ -111,22 +98,13 @@ impl PerTraceScan {
         rows: InputRows,
         partition: &Partition,
     ) -> DataFusionResult<BoxStream<'static, Result<RecordBatch>>> {
-        let mut rows = rows.into_iter();
-        let fill = |node: Plan| -> DataFusionResult<Transformed<Plan>> {
-            let Some(empty) = node.downcast_ref::<InputExec>().cloned() else {
-                return with_smaller_build_side(node);
-            };
-            let filled = InputExec { rows: rows.next().flatten(), ..empty };
-            Ok(Transformed::yes(Arc::new(filled) as Plan))
-        };
-        let plan = guarded(reset_plan_states(self.plan.clone().transform_up(fill)?.data)?)?;
         let metrics = partition.metrics.clone();
         let counted = move |batch: DataFusionResult<RecordBatch>| -> Result<RecordBatch> {
             let batch = batch.map_err(sql_error)?;
             metrics.output(batch.num_rows());
             Ok(batch)
         };
-        Ok(plan.execute(0, partition.context.clone())?.map(counted).boxed())
+        Ok(execute_over(&self.plan, rows, partition.context.clone())?.map(counted).boxed())
     }
 }
 
@@ -212,75 +190,5 @@ impl ScanWork for PerTraceScan {
             Ok::<_, Error>(results.try_flatten().boxed())
         };
         stream::once(start).try_flatten().boxed()
-    }
-}
-
-/// Swaps the inputs of an inner join if the second has far fewer rows in this row group. Inserting
-/// a row into the hash table costs more than looking one up.
-fn with_smaller_build_side(node: Plan) -> DataFusionResult<Transformed<Plan>> {
-    if let Some(join) = node.downcast_ref::<HashJoinExec>()
-        && *join.join_type() == JoinType::Inner
-        && let (Some(left), Some(right)) = (scanned_rows(join.left()), scanned_rows(join.right()))
-        && 2 * right < left
-    {
-        return join.swap_inputs(PartitionMode::CollectLeft).map(Transformed::yes);
-    }
-    Ok(Transformed::no(node))
-}
-
-/// Returns the rows of the only input below `plan`. None if a join could multiply them.
-fn scanned_rows(plan: &Plan) -> Option<usize> {
-    if let [input] = plan.children()[..] {
-        return scanned_rows(input);
-    }
-    Some(plan.downcast_ref::<InputExec>()?.rows.as_ref().map_or(0, RecordBatch::num_rows))
-}
-
-/// Writes `plan` on one line, with each input in parentheses.
-fn write_plan(plan: &Plan, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    plan.fmt_as(DisplayFormatType::Default, f)?;
-    for input in plan.children() {
-        f.write_str(" (")?;
-        write_plan(input, f)?;
-        f.write_str(")")?;
-    }
-    Ok(())
-}
-
-/// Returns the rows that a scan has found in one row group.
-#[derive(Debug, Clone)]
-pub(super) struct InputExec {
-    scan: Arc<SqlScan>,
-    rows: Option<RecordBatch>,
-    properties: Arc<PlanProperties>,
-}
-
-impl InputExec {
-    /// Creates the leaf for `scan`, without rows.
-    pub(super) fn new(scan: SqlScan) -> Self {
-        let properties =
-            skein_plan::properties(ScanWork::schema(&scan), 1, EmissionType::Incremental);
-        Self { scan: Arc::new(scan), rows: None, properties }
-    }
-}
-
-impl DisplayAs for InputExec {
-    fn fmt_as(&self, form: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", ScanWork::name(&*self.scan))?;
-        self.scan.describe(form, 1, f)
-    }
-}
-
-impl ExecutionPlan for InputExec {
-    leaf_node!();
-
-    fn execute(
-        &self,
-        _: usize,
-        context: Arc<TaskContext>,
-    ) -> DataFusionResult<SendableRecordBatchStream> {
-        let batches = slices(self.rows.clone(), context.session_config().batch_size().max(1));
-        let batches = stream::iter(batches.map(Ok::<RecordBatch, DataFusionError>));
-        Ok(make_cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches))))
     }
 }
