@@ -43,6 +43,7 @@
 //! | `wildcard` | faster planning of `SELECT *` over many columns |
 //! | `rollups` | aggregates from rollup tables |
 //! | `per_trace` | joins and aggregations on `trace_id`, one row group at a time |
+//! | `aggregating` | partial aggregates per row group, which are cached |
 //! | `row_group_plan` | runs a plan over the rows of one row group |
 //! | `grouping` | faster `GROUP BY` for texts |
 //! | `distinct_counts` | faster `count(DISTINCT …)` of texts with `GROUP BY` |
@@ -71,6 +72,7 @@
 //! `skein_engine::service::tail`.
 
 pub mod advice;
+mod aggregating;
 mod analysis_scan;
 pub mod arrays;
 pub mod attribute_types;

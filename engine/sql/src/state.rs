@@ -12,6 +12,7 @@ use datafusion::{
 use skein_base::{error::Result, memory::Pool, tenant::TenantId};
 
 use super::{
+    aggregating::AggregateInScan,
     dependencies::edge_function,
     dialect::{self, Corrections},
     distinct_counts::DistinctCounts,
@@ -36,6 +37,7 @@ static PATTERN: LazyLock<SessionState> = LazyLock::new(|| {
     let mut rules = physical_rules();
     rules.insert(0, Arc::new(PerTrace));
     rules.insert(1, Arc::new(TopPerGroup));
+    rules.insert(2, Arc::new(AggregateInScan));
     builder(1).with_physical_optimizer_rules(rules).build()
 });
 

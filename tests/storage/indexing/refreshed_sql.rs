@@ -397,3 +397,65 @@ fn similar_scans_share_no_rows() {
         }
     });
 }
+
+#[test]
+fn partial_aggregates_follow_a_moving_origin_and_late_spans() {
+    wait(async {
+        let mut shop = Shop::new().await;
+        shop.indexer.run_indexing(&tenant()).await;
+        // A step has six traces. The first two origins give the same steps.
+        for (first_trace, late) in [(0, 45..46), (6, 45..46), (3, 45..46), (9, 45..52)] {
+            shop.receive(late, LATE);
+            let origin = FIRST_SECOND + TRACE_SECONDS * first_trace;
+            let template = format!(
+                r#"SELECT service, to_unixtime(step), calls FROM (
+                    SELECT "resource.service.name" AS service, count(*) AS calls,
+                        date_bin(INTERVAL '1 minute', start_time, to_timestamp({origin})) AS step
+                    FROM spans WHERE is_entry AND @in GROUP BY 1, 3)"#
+            );
+            let explain = statement(&format!("EXPLAIN {template}"), &(1..200));
+            let (plan, _) = ask(&shop.cached, &tenant(), &explain).await;
+            assert!(plan.concat().contains("AggregatingScanExec"), "{plan:?}");
+
+            let mut counts: BTreeMap<(&str, u64), u64> = BTreeMap::new();
+            for &(trace, id) in &shop.visible {
+                let (service, kind) = CHAIN[id as usize - 1];
+                let step = origin + (trace - first_trace) / 6 * 60;
+                if kind != CLIENT {
+                    *counts.entry((service, step)).or_default() += 1;
+                }
+            }
+            let mut expected: Vec<String> = counts
+                .into_iter()
+                .map(|((service, step), count)| format!("|{service}|{step}|{count}|"))
+                .collect();
+            expected.sort();
+            assert_eq!(shop.compare(&template, 1..200).await.0, expected, "{first_trace}");
+        }
+    });
+}
+
+#[test]
+fn similar_aggregations_share_no_states() {
+    wait(async {
+        let shop = Shop::new().await;
+        for _ in 0..2 {
+            // The spans of `back` are the third and the fourth of each trace, and 18 have failed.
+            for (function, expected) in [
+                ("count(*)", 180),
+                ("count(*) FILTER (WHERE status = 'error')", 18),
+                ("count(*) FILTER (WHERE status <> 'error')", 162),
+                ("min(duration_nanos)", SECOND / 5 + 10),
+                ("max(duration_nanos)", SECOND / 4 + 99),
+                ("max(duration_nanos % 10)", 9),
+                ("max(duration_nanos % 5)", 4),
+            ] {
+                let template = format!(
+                    "SELECT name, {function} FROM spans WHERE name = 'back' AND @in GROUP BY 1"
+                );
+                let (found, _) = shop.compare(&template, 1..200).await;
+                assert_eq!(found, [format!("|back|{expected}|")], "{function}");
+            }
+        }
+    });
+}

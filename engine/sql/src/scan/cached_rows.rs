@@ -6,10 +6,13 @@
 //! group changes none, and neither does a condition that its statistics prove. So the key stays the same
 //! while a time range moves. Late spans only exclude more traces, whose rows the cache drops.
 //!
+//! An entry can also have the [partial aggregates](crate::aggregating) of these rows.
+//!
 //! Only scans of a time range are cached, and only results that are much smaller than their spans.
 
 use arrow::{
     array::ArrayRef,
+    datatypes::SchemaRef,
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use futures::{FutureExt, future::BoxFuture};
@@ -49,6 +52,7 @@ pub(crate) struct CachedRows<'a> {
     scan: &'a SqlScan,
     cache: &'a PartialCache,
     slot: RowsSlot,
+    schema: SchemaRef,
     bytes_max: usize,
 }
 
@@ -59,7 +63,23 @@ impl<'a> CachedRows<'a> {
         unit: ScanUnit,
         choice: RowChoice<'_>,
     ) -> Result<Option<Self>> {
-        let Some(cache) = cache_of(&scan.sources).filter(|_| is_cached(scan)) else {
+        if !is_cached(scan) {
+            return Ok(None);
+        }
+        Self::of_result(scan, unit, choice, "", schema_of(&scan.columns)).await
+    }
+
+    /// Works like [`of`](Self::of) for the result of a plan over the rows of a scan that
+    /// [`is_cached`]. `plan_key` must have all settings on which this result depends, besides the names
+    /// in its `schema`.
+    pub(crate) async fn of_result(
+        scan: &'a SqlScan,
+        unit: ScanUnit,
+        choice: RowChoice<'_>,
+        plan_key: &str,
+        schema: SchemaRef,
+    ) -> Result<Option<Self>> {
+        let Some(cache) = cache_of(&scan.sources) else {
             return Ok(None);
         };
         let source = &scan.sources.sources().await?[unit.source];
@@ -69,10 +89,10 @@ impl<'a> CachedRows<'a> {
         }
         Ok(queried_group(&scan.sources, unit, source).and_then(|queried| {
             let bytes_max = queried.rows.rows as usize * BYTES_PER_SPAN_MAX + SMALL_BYTES;
-            let shape = shape_of(scan, source, unit.group, choice)?;
+            let shape = shape_of(scan, source, unit.group, choice)? + plan_key;
             let are_traces = excludes_whole_traces(&queried, source);
             let slot = RowsSlot::new(queried, &shape, are_traces);
-            Some(Self { scan, cache, slot, bytes_max })
+            Some(Self { scan, cache, slot, schema, bytes_max })
         }))
     }
 
@@ -95,7 +115,7 @@ impl<'a> CachedRows<'a> {
 
     /// Works like [`or_read`](Self::or_read) for a scan in which each row depends on one trace alone.
     /// Its entry stays valid when the row group excludes more traces.
-    pub(super) async fn or_read_by_trace(
+    pub(crate) async fn or_read_by_trace(
         self,
         unit: ScanUnit,
         partition: &Partition,
@@ -111,9 +131,11 @@ impl<'a> CachedRows<'a> {
 
     /// Returns None on a miss.
     fn look_up(&self, metrics: &ScanMetrics, partition: &Partition) -> Result<Option<RecordBatch>> {
-        let Some(mut rows) = self.cache.rows(&self.slot, schema_of(&self.scan.columns))? else {
+        let Some(stored) = self.cache.rows(&self.slot, self.schema.clone())? else {
             return Ok(None);
         };
+        // The name of a computed column has the text of its expression, which may have changed.
+        let mut rows = batch_of(self.schema.clone(), stored.columns().to_vec(), stored.num_rows())?;
         metrics.row_group_cached();
         // The entry may be older than a deletion, and Arrow would send the texts of its traces along.
         if !self.scan.sources.deletions().is_empty() {
@@ -131,7 +153,7 @@ impl<'a> CachedRows<'a> {
         if partition.metrics.snapshot().spans > STORED_SPANS_MAX {
             return Ok(());
         }
-        let empty = || RecordBatch::new_empty(schema_of(&self.scan.columns));
+        let empty = || RecordBatch::new_empty(self.schema.clone());
         let rows = rows.cloned().unwrap_or_else(empty);
         let bytes = Repeats::Views.batch_bytes(&rows);
         if bytes > self.bytes_max || !self.cache.admits_rows(&self.slot, bytes) {
@@ -145,8 +167,12 @@ impl<'a> CachedRows<'a> {
 fn with_own_texts(rows: &RecordBatch) -> Result<RecordBatch> {
     let columns: Vec<ArrayRef> =
         rows.columns().iter().map(only_own_texts).collect::<Result<_>>()?;
-    let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-    Ok(RecordBatch::try_new_with_options(rows.schema(), columns, &options)?)
+    batch_of(rows.schema(), columns, rows.num_rows())
+}
+
+fn batch_of(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
 }
 
 /// Returns false if `queried` leaves out only some spans of a trace, as it does for duplicates.
@@ -159,7 +185,7 @@ fn excludes_whole_traces(queried: &QueriedGroup<'_>, source: &SourceRef) -> bool
 }
 
 /// Returns true if `scan` reads all of a time range, and has few columns.
-fn is_cached(scan: &SqlScan) -> bool {
+pub(crate) fn is_cached(scan: &SqlScan) -> bool {
     !matches!(scan.rows, SpanRows::LinkedCalls | SpanRows::LlmCalls)
         && ScanWork::window(scan).is_some()
         && scan.limit.is_none()

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use arrow::temporal_conversions::NANOSECONDS_IN_DAY;
 use datafusion::{
     common::ScalarValue,
     physical_expr::{
-        PhysicalExpr,
+        PhysicalExpr, ScalarFunctionExpr,
         expressions::{
             BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr,
             LikeExpr, Literal, NotExpr, TryCastExpr,
@@ -17,14 +18,50 @@ use datafusion::{
 };
 
 /// Returns a text for each node of `expr`, in pre-order. Expressions with equal keys compute the same.
-/// Returns None if `expr` has a kind of node that is not known here, such as a function.
-pub(super) fn key_of(expr: &Arc<dyn PhysicalExpr>) -> Option<Vec<String>> {
+/// Returns None if `expr` has a kind of node that is not known here, such as a function other than
+/// `date_bin()`.
+pub(crate) fn key_of(expr: &Arc<dyn PhysicalExpr>) -> Option<Vec<String>> {
+    if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
+        return key_of_bins(call);
+    }
     let children = expr.children();
     let mut key = vec![format!("{} {}", children.len(), settings_of(expr)?)];
     for child in children {
         key.extend(key_of(child)?);
     }
     Some(key)
+}
+
+/// Returns the key of a `date_bin()` with a fixed stride. An origin that moves by whole strides gives
+/// the same bins, so the key has only its phase.
+fn key_of_bins(call: &ScalarFunctionExpr) -> Option<Vec<String>> {
+    let (stride, time, origin) = match (call.fun().name(), call.args()) {
+        ("date_bin", [stride, time]) => (stride, time, 0),
+        ("date_bin", [stride, time, origin]) => (stride, time, origin_unix_nano(origin)?),
+        _ => return None,
+    };
+    let stride = stride_nanos(stride)?;
+    let mut key = vec![format!("1 date_bin {:?} {stride} {}", call.return_type(), origin % stride)];
+    key.extend(key_of(time)?);
+    Some(key)
+}
+
+fn stride_nanos(stride: &Arc<dyn PhysicalExpr>) -> Option<i64> {
+    match stride.downcast_ref::<Literal>()?.value() {
+        ScalarValue::IntervalMonthDayNano(Some(interval)) if interval.months == 0 => {
+            let of_days = i64::from(interval.days).checked_mul(NANOSECONDS_IN_DAY)?;
+            of_days.checked_add(interval.nanoseconds).filter(|&nanos| nanos > 0)
+        }
+        _ => None,
+    }
+}
+
+/// Returns None before 1970: the distance from such an origin may overflow, which is an error.
+fn origin_unix_nano(origin: &Arc<dyn PhysicalExpr>) -> Option<i64> {
+    match origin.downcast_ref::<Literal>()?.value() {
+        ScalarValue::TimestampNanosecond(nanos, _) => nanos.filter(|&nanos| nanos >= 0),
+        _ => None,
+    }
 }
 
 /// Returns the kind of a node, with all its settings but its children.
@@ -72,7 +109,8 @@ fn text_of(value: &ScalarValue) -> Option<String> {
 mod tests {
     use std::collections::HashSet;
 
-    use datafusion::logical_expr::Operator;
+    use arrow::datatypes::{DataType, Field, TimeUnit};
+    use datafusion::{functions::datetime::date_bin, logical_expr::Operator};
 
     use super::*;
 
@@ -111,6 +149,29 @@ mod tests {
         ];
         let keys: HashSet<Vec<String>> = all.iter().filter_map(key_of).collect();
         assert_eq!(keys.len(), all.len());
+    }
+
+    #[test]
+    fn bins_have_the_same_key_if_their_origins_differ_by_whole_strides() {
+        let key = |months: i32, stride_nanos: i64, origin: i64| {
+            let stride = constant(ScalarValue::new_interval_mdn(months, 0, stride_nanos));
+            let origin = constant(ScalarValue::TimestampNanosecond(Some(origin), None));
+            let field = Field::new("bin", DataType::Timestamp(TimeUnit::Nanosecond, None), true);
+            let call: Node = Arc::new(ScalarFunctionExpr::new(
+                "date_bin",
+                date_bin(),
+                vec![stride, column(0), origin],
+                Arc::new(field),
+                Arc::default(),
+            ));
+            key_of(&call)
+        };
+        assert!(key(0, 60, 7).is_some());
+        assert_eq!(key(0, 60, 7), key(0, 60, 127));
+        assert_ne!(key(0, 60, 7), key(0, 60, 37));
+        assert_ne!(key(0, 60, 7), key(0, 30, 7));
+        assert_eq!(key(1, 60, 7), None);
+        assert_eq!(key(0, 0, 7), None);
     }
 
     #[test]

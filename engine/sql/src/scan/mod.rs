@@ -62,8 +62,9 @@ use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Pipeline};
 
 pub(super) use self::{
     best_rows::KeepBestRows,
-    cached_rows::{CachedRows, RowChoice},
+    cached_rows::{CachedRows, RowChoice, is_cached},
     conditions::is_fit,
+    expression_key::key_of,
     like::pattern_of,
 };
 pub use self::{
