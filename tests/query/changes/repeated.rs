@@ -99,12 +99,10 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     };
     let engine = new_engine();
     let saved = |minute, as_rule| saved_row_groups(&engine, &new_engine(), minute, as_rule);
-    // A fresh engine expects no change. So it samples with few attributes, and then reads the row groups
-    // of the window again for the evidence. A cached sample saves further reads.
+    // A fresh engine expects no change. So it samples with few attributes, and then reads the 16 row
+    // groups again for the evidence. The other engine reads only those in which its sample has new traces.
     let is_sampled = 16 * spans_per_minute > UNSAMPLED_SPANS_MAX;
-    let is_expected = |saved: u64, of_counts: u64, row_groups: u64| {
-        if is_sampled { saved >= of_counts + row_groups } else { saved == of_counts }
-    };
+    let of_sample = |with_new_traces: u64| if is_sampled { 2 * 16 - with_new_traces } else { 0 };
     (0..16).for_each(|minute| write(minute, spans_per_minute));
     assert_eq!(saved(0, false), 0);
     let (_, read) = wait(engine.changes_over(&engine, &tenant, window_from(0))).unwrap();
@@ -112,14 +110,15 @@ fn evaluate_repeatedly(spans_per_minute: u64, ends_with_deletion: bool) {
     assert!(saved(0, true) > 0);
 
     // A row group is read for its number of spans, and then for its operations. Here a rule uses what
-    // a page has counted, and then the page what the rule has.
+    // a page has counted, and then the page what the rule has. The sample gains the second half of
+    // minute 15, and two new minutes.
     (16..18).for_each(|minute| write(minute, spans_per_minute));
-    let found = saved(2, true);
-    assert!(is_expected(found, 2 * (16 - 2), 16), "{found}");
+    assert_eq!(saved(2, true), 2 * (16 - 2) + of_sample(3));
 
+    // Neither of the two spans starts in a time slice of the sample.
     write(5, 2);
-    let found = saved(2, false);
-    assert!(is_expected(found, 2 * 17 - 3, 17), "late spans invalidate only their minute: {found}");
+    let expected = 2 * 17 - 3 + of_sample(0);
+    assert_eq!(saved(2, false), expected, "late spans invalidate only their minute");
 
     if !ends_with_deletion {
         wait(indexer.run_indexing(&tenant));
