@@ -13,6 +13,7 @@
 mod cost;
 mod downsampled;
 mod recordings;
+#[cfg(feature = "soak")]
 mod refreshed;
 mod repeated;
 mod requests;

@@ -47,8 +47,7 @@ fn child(minute: u64, at: u64) -> Span {
     Span { status: root.status, ..span }
 }
 
-#[test]
-fn a_refresh_reads_only_what_is_new_and_has_the_answer_of_a_first_request() {
+fn refresh_after_each_change() {
     let store = Arc::new(InMemory::new());
     let tenant = TenantId::single();
     let indexer = Indexer::new(store.clone(), Habits::PLAIN);
@@ -94,14 +93,29 @@ fn a_refresh_reads_only_what_is_new_and_has_the_answer_of_a_first_request() {
     write((0..1000).map(|at| root(14, at)).collect());
     compare("resent spans", 2);
 
-    let deletion = Deletion {
-        id: BlockId::random(),
-        action: Action::Delete,
-        query: None,
-        traces: (0..5000).map(|at| trace_of(15, TRACES, at)).collect(),
-        times: std::iter::once(0..u64::MAX).collect(),
-        receipt: Receipt::default(),
+    let hide = |action: Action, minute: u64| {
+        let deletion = Deletion {
+            id: BlockId::random(),
+            action,
+            query: None,
+            traces: (0..5000).map(|at| trace_of(minute, TRACES, at)).collect(),
+            times: std::iter::once(0..u64::MAX).collect(),
+            receipt: Receipt::default(),
+        };
+        indexer.catalog.set_deletion(&tenant, Arc::new(deletion));
     };
-    indexer.catalog.set_deletion(&tenant, Arc::new(deletion));
+    hide(Action::Delete, 15);
     compare("a deletion", 2);
+
+    // A mask hides its traces until their blocks are rewritten.
+    let attributes = vec!["zone".to_owned()];
+    hide(Action::Mask { attributes, pattern: None, detectors: Vec::new() }, 16);
+    compare("a mask", 2);
+}
+
+mod soak {
+    #[test]
+    fn a_refresh_reads_only_what_is_new_and_has_the_answer_of_a_first_request() {
+        super::refresh_after_each_change();
+    }
 }
