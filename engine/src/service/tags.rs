@@ -99,11 +99,9 @@ impl Lookup<'_> {
         // Usually all row groups must be read, since each may have further names or values. So begin
         // with as many at the same time as possible.
         let depth = depth_for(&unread, 1, || usize::MAX);
-        let known = Arc::new(KnownColumns::default());
-        if self.field.is_none() {
-            // Span tables and earlier scan batches have found the usual names, whose columns are the largest.
-            unread.iter().for_each(|source| known.add_found(found, source.schema()));
-        }
+        // Span tables and earlier scan batches have found the usual names, whose columns are the largest.
+        let missing = self.field.is_none().then(|| MissingNames::of(&unread, found));
+        let missing = Arc::new(missing.unwrap_or_default());
         let read = Arc::new(ReadGroup {
             sources: unread,
             hidden,
@@ -111,7 +109,7 @@ impl Lookup<'_> {
             filter: self.filter.map(filter_terms),
             window,
             pool: self.pool.clone(),
-            known: known.clone(),
+            missing: missing.clone(),
         });
         let reading = move |unit: ScanUnit| {
             let read = read.clone();
@@ -129,9 +127,12 @@ impl Lookup<'_> {
                     note_values(found, field, &frame, &rows)?
                 }
                 (Read::Rows(frame, rows, names), None) => {
-                    names.into_iter().for_each(|name| found.add(name));
-                    note_names(found, &frame, &rows)?;
-                    known.add_found(found, frame.source().schema());
+                    let mut add = |name: Entry| {
+                        missing.remove(&name);
+                        found.add(name);
+                    };
+                    names.into_iter().for_each(&mut add);
+                    note_names(&frame, &rows, add)?;
                 }
                 (Read::Texts(texts), _) => {
                     texts.iter().flatten().for_each(|it| found.note_text(it, 1))
@@ -179,49 +180,60 @@ struct ReadGroup {
     filter: Option<FilterTerms>,
     window: Option<Window>,
     pool: Pool,
-    known: Arc<KnownColumns>,
+    missing: Arc<MissingNames>,
 }
 
-/// The names that are already found, among those that have a column.
+/// The names that have a column in some source, and are not found yet.
 #[derive(Default)]
-struct KnownColumns(Mutex<HashSet<Entry>>);
+struct MissingNames {
+    of_spans: Mutex<HashSet<String>>,
+    of_events: Mutex<HashSet<String>>,
+}
 
-impl KnownColumns {
-    fn add_found(&self, found: &Found, schema: &SpanSchema) {
-        let of_spans = schema.attributes.iter().map(|it| (SPAN, it.column.key.to_string()));
-        let of_events = schema.event_attributes.iter().map(|it| (EVENT, it.column.key.to_string()));
-        let names = Vec::from_iter(of_spans.chain(of_events).filter(|name| found.contains(name)));
-        self.0.lock().extend(names);
+impl MissingNames {
+    fn of(sources: &[SourceRef], found: &Found) -> Self {
+        let missing = |scope: &'static str, keys: HashSet<&str>| {
+            let names = keys.into_iter().map(|key| (scope, key.to_owned()));
+            let names = names.filter(|name| !found.contains(name));
+            Mutex::new(names.map(|(_, key)| key).collect::<HashSet<String>>())
+        };
+        let of_spans = sources.iter().flat_map(|it| it.schema().attributes.iter());
+        let of_events = sources.iter().flat_map(|it| it.schema().event_attributes.iter());
+        Self {
+            of_spans: missing(SPAN, of_spans.map(|it| &*it.column.key).collect()),
+            of_events: missing(EVENT, of_events.map(|it| &*it.column.key).collect()),
+        }
     }
 
-    /// Removes the columns of known names from `needs`, and returns these names.
-    fn take_from(&self, needs: &mut ColumnNeeds, schema: &SpanSchema) -> Vec<Entry> {
-        let known = self.0.lock();
-        let mut names = Vec::new();
-        let mut take = |name: Entry| {
-            let is_known = known.contains(&name);
-            names.extend(is_known.then_some(name));
-            is_known
+    fn remove(&self, (scope, key): &Entry) {
+        let keys = match *scope {
+            SPAN => &self.of_spans,
+            EVENT => &self.of_events,
+            _ => return,
         };
+        keys.lock().remove(key);
+    }
+
+    /// Removes the columns of all other names from `needs`.
+    fn narrow(&self, needs: &mut ColumnNeeds, schema: &SpanSchema) {
         needs.columns.retain(|&column| match column {
             Column::Presence(at) => {
-                !take((SPAN, schema.attributes[at as usize].column.key.to_string()))
+                self.of_spans.lock().contains(&*schema.attributes[at as usize].column.key)
             }
             _ => true,
         });
         needs.events.retain(|&part| match part {
             EventColumn::Attribute(at) => {
-                !take((EVENT, schema.event_attributes[at as usize].column.key.to_string()))
+                self.of_events.lock().contains(&*schema.event_attributes[at as usize].column.key)
             }
             _ => true,
         });
-        names
     }
 }
 
 /// The part of a row group that has its names or values.
 enum Read {
-    /// The columns, the rows that count, and the names whose columns were not loaded.
+    /// The columns, the rows that count, and the names of their large event attributes.
     Rows(Box<Frame>, BooleanBuffer, Vec<Entry>),
     /// All values, from a dictionary.
     Texts(StringArray),
@@ -259,8 +271,9 @@ impl ReadGroup {
             metrics.row_group(source.row_groups()[unit.group].rows.into());
             return Ok((Read::Texts(texts), metrics.snapshot()));
         }
-        // Known names count as seen again, so that a cut list prefers them to rare ones.
-        let mut names = self.known.take_from(&mut needs, source.schema());
+        if self.field.is_none() {
+            self.missing.narrow(&mut needs, source.schema());
+        }
         let mut expected = needs.clone();
         let large = match self.field {
             None => take_large_events(&mut needs, &source, unit.group),
@@ -285,6 +298,7 @@ impl ReadGroup {
             frame = Frame::new(frame.source().clone(), unit.group, Some(selection), &self.pool);
             rows = BooleanBuffer::new_set(frame.len());
         }
+        let mut names = Vec::new();
         for name in large {
             let field = FieldRef::Attribute { scope: AttributeScope::Event, name: name.clone() };
             let exists =
@@ -338,12 +352,12 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
     needs
 }
 
-/// Adds the attribute names of `rows`, and of their resources, scopes, events and links.
-fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<()> {
+/// Calls `add` with the attribute names of `rows`, and of their resources, scopes, events and links.
+fn note_names(frame: &Frame, rows: &BooleanBuffer, mut add: impl FnMut(Entry)) -> Result<()> {
     let source = frame.source();
     for (at, field) in source.schema().attributes.iter().enumerate() {
         if frame.presence(at as u32).is_some_and(|present| intersect(present, rows)) {
-            found.add((SPAN, field.column.key.to_string()));
+            add((SPAN, field.column.key.to_string()));
         }
     }
     for (scope, column, table) in [
@@ -358,7 +372,7 @@ fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<
                 keys.insert(key);
             }
         }
-        keys.into_iter().for_each(|key| found.add((scope, key.into_owned())));
+        keys.into_iter().for_each(|key| add((scope, key.into_owned())));
     }
     let mut of_spans = BTreeSet::new();
     if source.schema().has_rest_by_key {
@@ -371,7 +385,7 @@ fn note_names(found: &mut Found, frame: &Frame, rows: &BooleanBuffer) -> Result<
     }
     let [of_events, of_links] = frame.nested_keys(rows)?;
     for (scope, keys) in [(SPAN, of_spans), (EVENT, of_events), (LINK, of_links)] {
-        keys.into_iter().for_each(|key| found.add((scope, key.into())));
+        keys.into_iter().for_each(|key| add((scope, key.into())));
     }
     Ok(())
 }
