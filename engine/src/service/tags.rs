@@ -336,7 +336,8 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
         needs.add_field(field, source);
         return needs;
     }
-    needs.columns.extend([Column::Resource, Column::Scope]);
+    needs.columns.push(Column::Resource);
+    needs.columns.extend(has_scope_attributes(source).then_some(Column::Scope));
     needs.columns.extend((0..schema.attributes.len() as u32).map(Column::Presence));
     let rest = if schema.has_rest_by_key { Column::RestByKey } else { Column::Rest };
     let [events, links] = NestedScope::ALL.map(Column::NestedByKey);
@@ -352,6 +353,11 @@ fn needs_of(field: Option<&FieldRef>, source: &SourceRef) -> ColumnNeeds {
     needs
 }
 
+/// Few scopes have attributes. Resources always do, and are too many to be parsed for such a test.
+fn has_scope_attributes(source: &SourceRef) -> bool {
+    !source.scopes().keys().is_empty()
+}
+
 /// Calls `add` with the attribute names of `rows`, and of their resources, scopes, events and links.
 fn note_names(frame: &Frame, rows: &BooleanBuffer, mut add: impl FnMut(Entry)) -> Result<()> {
     let source = frame.source();
@@ -364,6 +370,9 @@ fn note_names(frame: &Frame, rows: &BooleanBuffer, mut add: impl FnMut(Entry)) -
         (RESOURCE, Column::Resource, source.resources()),
         (INSTRUMENTATION, Column::Scope, source.scopes()),
     ] {
+        if column == Column::Scope && !has_scope_attributes(source) {
+            continue;
+        }
         let ids = frame.small_ints(column)?;
         let used: BTreeSet<i32> = rows.set_indices().map(|row| ids.value(row)).collect();
         let mut keys = HashSet::new();
