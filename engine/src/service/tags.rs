@@ -374,7 +374,7 @@ fn note_names(frame: &Frame, rows: &BooleanBuffer, mut add: impl FnMut(Entry)) -
             continue;
         }
         let ids = frame.small_ints(column)?;
-        let used: BTreeSet<i32> = rows.set_indices().map(|row| ids.value(row)).collect();
+        let used: HashSet<i32> = rows.set_indices().map(|row| ids.value(row)).collect();
         let mut keys = HashSet::new();
         for (key, value) in used.into_iter().flat_map(|id| table.encoded_attributes(id as usize)) {
             if !keys.contains(&key) && value_of_any(value) != Value::Nil {
