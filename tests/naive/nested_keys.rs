@@ -14,7 +14,7 @@ use super::{
     Case, Question,
     engines::{Engines, engine_of, engines, spans},
     found::{attribute, with_event},
-    model::{Attributes, Link, Span, Value},
+    model::{Attributes, Link, Scope, Span, Value},
     tables::rows,
     traces::Dataset,
 };
@@ -114,6 +114,34 @@ fn a_key_is_read_without_other_keys_and_large_values() {
                     format!(r#"SELECT count("{name}.k7"), count("{name}.prompt") FROM {name}s"#);
                 assert_eq!(rows(&*engine, &counts).await, [["1", "4"]]);
             }
+        }
+    });
+}
+
+#[test]
+fn filtered_names_come_from_blocks_with_and_without_scope_attributes() {
+    let only = |key: &str| vec![attribute(key, Value::Int(1))];
+    let named = |id: u64, name: &str, key: &str, attributes: Attributes| Span {
+        trace: id.into(),
+        name: name.to_owned(),
+        scope: Some(Scope { attributes, ..Scope::default() }),
+        ..with_event(id, only(key))
+    };
+    let sent = [
+        [named(1, "a", "both", Vec::new()), named(2, "b", "second", Vec::new())],
+        [named(3, "a", "second", only("wanted")), named(4, "b", "neither", only("other"))],
+        [named(5, "a", "both", Vec::new()), named(6, "b", "neither", Vec::new())],
+    ];
+    let blocks = sent.each_ref().map(|it| (spans(it.iter()), ColumnPolicy::BLOCK));
+    wait(async {
+        let engine = engine_of(&[], &blocks).await;
+        for (scope, expected) in
+            [(TagScope::Event, vec!["both", "second"]), (TagScope::Instrumentation, vec!["wanted"])]
+        {
+            let filter = Some("{ name = `a` }".to_owned());
+            let request = TagNamesRequest { scope: Some(scope), filter, window: None };
+            let names = engine.tag_names(&TenantId::single(), request, None).await.unwrap();
+            assert_eq!(names.scopes[0].1, expected);
         }
     });
 }
