@@ -4,6 +4,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, IoSlice, Seek, SeekFrom, Write},
+    num::NonZeroU64,
     os::unix::fs::MetadataExt,
     path::Path,
 };
@@ -27,6 +28,8 @@ pub trait SegmentFile: Send {
     fn sync_data(&mut self) -> io::Result<()>;
     /// Cuts the file to `bytes`. Later writes continue there.
     fn truncate(&mut self, bytes: u64) -> io::Result<()>;
+    /// Advises the kernel to drop the first `bytes` from the page cache. They must be synced.
+    fn evict(&self, _bytes: NonZeroU64) {}
     /// Returns true if the file was deleted. Writes still succeed then, but no replay finds them.
     fn is_deleted(&self) -> bool {
         false
@@ -72,6 +75,12 @@ impl SegmentFile for File {
     fn truncate(&mut self, bytes: u64) -> io::Result<()> {
         self.set_len(bytes)?;
         self.seek(SeekFrom::Start(bytes)).map(drop)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn evict(&self, bytes: NonZeroU64) {
+        // Ignore the error: pages that stay cost only memory.
+        let _ = rustix::fs::fadvise(self, 0, Some(bytes), rustix::fs::Advice::DontNeed);
     }
 
     fn is_deleted(&self) -> bool {

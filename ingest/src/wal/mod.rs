@@ -16,6 +16,9 @@
 //! records as there were concurrent senders at the last sync. A single sender never waits, nor does a
 //! large record.
 //!
+//! Synced records are evicted from the page cache. So the kernel reuses a few pages for the log, and does
+//! not allocate new ones for every record. In a virtual machine, each new page may cost a fault in the host.
+//!
 //! Invariant WAL-1: after any crash, a replay returns every record whose append was acknowledged.
 //! With [`SyncMode::Always`] this includes a crash of the machine. Invariant WAL-2: a record whose
 //! append failed is cut from the file. If the disk refuses to cut the file, too, a replay may still
@@ -35,6 +38,7 @@ use std::{
     fmt,
     fs::{File, TryLockError},
     io::{self, BufReader, IoSlice},
+    num::NonZeroU64,
     path::{Path, PathBuf},
     sync::Arc,
     thread::JoinHandle,
@@ -203,6 +207,10 @@ const GROUP_WAIT_MAX: Duration = Duration::from_millis(2);
 /// A batch of this size is worth a sync of its own.
 const GROUP_BYTES: usize = 64 << 10;
 
+/// Synced bytes are evicted from the page cache in steps of this size. The next write would have to read a partly
+/// written page again, so the step is a multiple of all usual page sizes.
+const EVICTION_BYTES: u64 = 2 << 20;
+
 /// The segment that receives the next batch.
 struct Active {
     id: SegmentId,
@@ -214,6 +222,23 @@ struct Active {
     good_bytes: u64,
     /// True if the segment has bytes that are not synced yet.
     dirty: bool,
+    /// This many bytes at the start of the file were evicted from the page cache.
+    evicted_bytes: u64,
+}
+
+impl Active {
+    /// Evicts the synced bytes from the page cache, in steps of [`EVICTION_BYTES`].
+    fn evict_synced(&mut self) {
+        let end = self.good_bytes - self.good_bytes % EVICTION_BYTES;
+        if !self.dirty
+            && end > self.evicted_bytes
+            && let Some(file) = &self.file
+            && let Some(bytes) = NonZeroU64::new(end)
+        {
+            file.evict(bytes);
+            self.evicted_bytes = end;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -278,6 +303,7 @@ impl Wal {
                 file: None,
                 good_bytes: 0,
                 dirty: false,
+                evicted_bytes: 0,
             }),
             queue: Mutex::default(),
             arrived: Condvar::new(),
@@ -517,6 +543,8 @@ impl WalState {
                 self.sync_dirty(&mut self.active.lock());
                 synced_at = Stopwatch::start();
             }
+            // This comes after the answers, so that their senders do not wait for it.
+            self.active.lock().evict_synced();
         }
         if self.settings.sync != SyncMode::Never {
             self.sync_dirty(&mut self.active.lock());
@@ -699,6 +727,7 @@ impl WalState {
             file: Some(file),
             good_bytes: SEGMENT_HEADER_BYTES as u64,
             dirty: false,
+            evicted_bytes: 0,
         };
         self.metrics.segments.inc();
         Ok(())

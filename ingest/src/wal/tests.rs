@@ -23,6 +23,8 @@ struct Faults {
     sync_blocks: AtomicBool,
     syncs: AtomicUsize,
     dir_syncs: AtomicUsize,
+    /// The length of each eviction from the page cache.
+    evictions: Mutex<Vec<u64>>,
 }
 
 struct FaultyStore(Arc<Faults>);
@@ -71,6 +73,11 @@ impl SegmentFile for FaultyFile {
     fn truncate(&mut self, bytes: u64) -> io::Result<()> {
         fail_if(&self.1.truncate_fails)?;
         self.0.truncate(bytes)
+    }
+
+    fn evict(&self, bytes: NonZeroU64) {
+        self.1.evictions.lock().push(bytes.get());
+        self.0.evict(bytes);
     }
 }
 
@@ -125,6 +132,24 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     while !condition() {
         assert!(waited.elapsed() < Duration::from_secs(20), "waited in vain for {what}");
         tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn only_synced_records_are_evicted_and_all_come_back() {
+    for (sync, expected) in [(SyncMode::Always, vec![2, 4]), (SyncMode::Never, vec![])] {
+        let dir = TempDir::new().unwrap();
+        let fixture = open_with(WalSettings { sync, ..WalSettings::new(dir.path()) });
+        let texts = ["a", "b", "c", "d", "e"].map(|letter| letter.repeat(1 << 20));
+        for text in &texts {
+            append(&fixture.wal, text).await.unwrap();
+        }
+        let faults = fixture.faults.clone();
+        drop(fixture);
+        let mebibytes: Vec<u64> = faults.evictions.lock().iter().map(|bytes| bytes >> 20).collect();
+        assert_eq!(mebibytes, expected);
+        let has_all = restart(&dir) == texts.map(|text| format!("t:{text}"));
+        assert!(has_all, "{sync:?}");
     }
 }
 
