@@ -37,7 +37,7 @@ pub(crate) type SearchKey = (u64, usize, String);
 const SEARCHES_DIVISOR: u64 = 16;
 
 /// The estimated memory of such a result besides its pattern and its lists.
-const SEARCH_ENTRY_BYTES: usize = 320;
+const SEARCH_ENTRY_BYTES: usize = 384;
 
 /// A cache for decoded columns. Clones share it.
 #[derive(Debug, Clone)]

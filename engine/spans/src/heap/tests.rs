@@ -269,7 +269,7 @@ fn candidates_keep_a_match_that_is_cut_into_two_or_three_pieces() {
             writer.finish();
             let batch = batch_with(stored);
             let candidates = Candidates::in_page(&substring, 0, &page);
-            let left = candidates.ranges_to_search(&substring, &batch, &ranges_in(&batch), 8 << 10);
+            let left = candidates.ranges_to_search(&substring, &batch, &ranges_in(&batch));
             let mut heap = Heap::default();
             heap.push(0, Buffer::from_vec(page));
             let found = heap.rows_with(&substring, &batch, &left).unwrap();
@@ -307,12 +307,8 @@ fn candidates_keep_each_match_across_seams_and_pages() {
                 let offset = (number * PAGE_BYTES) as u64;
                 pages.push(Arc::new(Candidates::in_page(substring, offset, page)));
             }
-            Candidates::union(&pages).ranges_to_search(
-                substring,
-                &batch,
-                &ranges,
-                PAGE_BYTES as u64,
-            )
+            pages.reverse();
+            Candidates::union(substring, &pages).ranges_to_search(substring, &batch, &ranges)
         };
 
         let value = [&text[100..end], &text[next..next + 500]].concat();
@@ -323,7 +319,6 @@ fn candidates_keep_each_match_across_seams_and_pages() {
             assert!(found.value(0), "a range ends at {end}, and the phrase begins at {start}");
         }
         let absent = Substring::exact("no such phrase").unwrap();
-        let is_cut = (PAGE_BYTES + 1..PAGE_BYTES + absent.match_bytes_max()).contains(&end);
-        assert_eq!(left_for(&absent).is_empty(), !is_cut, "a range ends at {end}");
+        assert!(left_for(&absent).is_empty(), "a range ends at {end}");
     }
 }

@@ -257,8 +257,8 @@ impl BlockReader {
             Ok(())
         };
         let fetched = self.visit_pages(unsearched, search).await?;
-        let candidates = Candidates::union(&found);
-        Ok((candidates.ranges_to_search(substring, batch, &ranges, PAGE_BYTES), fetched))
+        let candidates = Candidates::union(substring, &found);
+        Ok((candidates.ranges_to_search(substring, batch, &ranges), fetched))
     }
 
     /// Estimates the memory that [`rows_that_may_have`](Self::rows_that_may_have) takes.
