@@ -1,7 +1,8 @@
 //! Reads the [heap](skein_spans::heap) of a block: to expand the references in a batch, or to search them.
 //!
 //! Row groups and columns share pages, and a large trace is read a few spans at a time. So the decompressed
-//! pages are cached, and so are the [`Candidates`] that a search has found in them.
+//! pages are cached, and so are the [`Candidates`] that a search has found in them. A search that finds nothing
+//! caches no pages: each would take new memory, and evict one that is needed.
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
@@ -249,9 +250,16 @@ impl BlockReader {
         }
         // Row groups that are scanned at the same time lack the same pages.
         let search = |number: usize, page: Page| -> Result<()> {
+            // A value that matches is expanded, and it may have bytes in any of the pages.
+            let may_expand = found.iter().any(|earlier| earlier.has_halves());
             let candidates = cache.candidates_or(key_of(number), || {
-                let page = self.unpack_page(number, page)?;
-                Ok(Candidates::in_page(substring, number as u64 * PAGE_BYTES, page.as_slice()))
+                let bytes = self.unpack_page(number, &page)?;
+                let offset = number as u64 * PAGE_BYTES;
+                let candidates = Candidates::in_page(substring, offset, bytes.as_slice());
+                if may_expand || candidates.has_halves() {
+                    self.keep_page(number, &page, &bytes);
+                }
+                Ok(candidates)
             })?;
             found.push(candidates);
             Ok(())
@@ -274,7 +282,9 @@ impl BlockReader {
         let keep = |number: usize, page: Page| -> Result<()> {
             let first = parts.partition_point(|part| part.0 < number);
             let end = parts.partition_point(|part| part.0 <= number);
-            found.extend(cut(&self.unpack_page(number, page)?, &parts[first..end]));
+            let bytes = self.unpack_page(number, &page)?;
+            self.keep_page(number, &page, &bytes);
+            found.extend(cut(&bytes, &parts[first..end]));
             Ok(())
         };
         let fetched = self.visit_pages(pages_of(&parts), keep).await?;
@@ -332,26 +342,27 @@ impl BlockReader {
         Some(page.as_primitive_opt::<UInt8Type>()?.values().inner().clone())
     }
 
-    /// Returns the bytes of a page. A fetched one is decompressed and cached.
-    fn unpack_page(&self, number: usize, page: Page) -> Result<Buffer> {
+    /// Returns the bytes of a page. A fetched one is decompressed.
+    fn unpack_page(&self, number: usize, page: &Page) -> Result<Buffer> {
         let compressed = match page {
-            Page::Cached(bytes) => return Ok(bytes),
+            Page::Cached(bytes) => return Ok(bytes.clone()),
             Page::Fetched(compressed) => compressed,
         };
         let content = self.index.heap.content_of(number);
         let length = (content.end - content.start) as usize;
-        let page = decompressed(&compressed, length).map_err(|e| self.undecodable(e.into()))?;
+        let page = decompressed(compressed, length).map_err(|e| self.undecodable(e.into()))?;
         if page.len() != length {
             return Err(self.undecodable(Error::data("a page of the heap is truncated")));
         }
-        let page = Buffer::from(page);
-        if let Some((cache, block)) = &self.pages {
-            cache.insert_page(
-                page_key(*block, number),
-                Arc::new(UInt8Array::new(page.clone().into(), None)),
-            );
+        Ok(Buffer::from(page))
+    }
+
+    /// Caches the decompressed `bytes` of a page that was fetched.
+    fn keep_page(&self, number: usize, page: &Page, bytes: &Buffer) {
+        if let (Page::Fetched(_), Some((cache, block))) = (page, &self.pages) {
+            let array = UInt8Array::new(bytes.clone().into(), None);
+            cache.insert_page(page_key(*block, number), Arc::new(array));
         }
-        Ok(page)
     }
 }
 

@@ -359,6 +359,23 @@ async fn a_page_is_searched_once_even_if_it_does_not_stay_in_the_cache() {
 }
 
 #[tokio::test]
+async fn a_search_caches_pages_only_if_it_finds_something() {
+    let mut random = Random::new(seed("a_search_caches_pages_only_if_it_finds_something"));
+    let messages: Vec<String> = (0..400).map(|_| random_text(&mut random, 100)).collect();
+    let cache = ColumnCache::new(16 << 20);
+    let block = opened(conversation(&mut random, &messages, 40)).await.keeping_pages(&cache);
+    let (at, _) = block.schema().attribute_columns("answer").next().unwrap();
+    let columns = [Column::Attribute(at)];
+    let held = HeldChunks::default();
+    for (text, is_there) in [("no such phrase", false), (&messages[200][100..140], true)] {
+        let substring = Substring::exact(text).unwrap();
+        let found = block.rows_that_may_have(0, (&columns, &[]), &substring, &held).await.unwrap();
+        assert_eq!(found.0.count_set_bits() > 0, is_there, "{text}");
+        assert_eq!(cache.usage().bytes > 64 << 10, is_there, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn a_search_of_many_keys_finds_large_and_small_values() {
     const SPANS: usize = 60;
     const KEYS: usize = 40;
