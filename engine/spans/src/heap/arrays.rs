@@ -171,7 +171,13 @@ pub(super) fn visit_entries(batch: &RecordBatch, mut visit: impl FnMut(Form, &[u
                 let used = UsedKeys::of(keys, values.len()).old_keys;
                 used.into_iter().for_each(|key| add_entry(values.value(key).as_bytes()));
             }
-            _ => (0..array.len()).filter_map(|row| entries.get(row)).for_each(add_entry),
+            // The column of a rare key has few values.
+            _ => match array.nulls() {
+                Some(nulls) => {
+                    nulls.valid_indices().filter_map(|row| entries.get(row)).for_each(add_entry)
+                }
+                None => (0..array.len()).filter_map(|row| entries.get(row)).for_each(add_entry),
+            },
         }
     };
     for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
