@@ -667,24 +667,33 @@ impl<'a> Rows<'a> {
         Self { len: range.len(), range, positions, slots: None }
     }
 
+    /// Returns the place in the result of the row at `position`, if it is wanted. In long traces most values
+    /// belong to other row groups, and a function call for each would cost more than this test.
+    #[inline(always)]
+    fn place_of(&self, position: u32) -> Option<usize> {
+        let within = (position as usize).wrapping_sub(self.range.start);
+        if within >= self.range.len() {
+            return None;
+        }
+        match self.slots {
+            None => Some(within),
+            Some(slots) => (slots[within] != ABSENT).then_some(slots[within] as usize),
+        }
+    }
+
     /// Calls `take(place in the result, value number)` for every value of a column that lies in the
     /// range. `rows` are the column's rows, in ascending order. Cost: a look at every value in the
     /// runs that reach into the range.
     #[inline]
     fn for_each(&self, chunk: usize, rows: &[u32], mut take: impl FnMut(usize, usize)) {
         let positions = &self.positions.of_rows[chunk];
-        let mut visit = |row: u32, at: usize| {
-            let position = (positions[row as usize] as usize).wrapping_sub(self.range.start);
-            if position < self.range.len() {
-                match self.slots {
-                    None => take(position, at),
-                    Some(slots) if slots[position] != ABSENT => take(slots[position] as usize, at),
-                    Some(_) => {}
+        if rows.len() <= RUN_ROWS {
+            for (at, &row) in rows.iter().enumerate() {
+                if let Some(place) = self.place_of(positions[row as usize]) {
+                    take(place, at);
                 }
             }
-        };
-        if rows.len() <= RUN_ROWS {
-            return rows.iter().enumerate().for_each(|(at, &row)| visit(row, at));
+            return;
         }
         let mut at = 0;
         for (run, reach) in self.positions.of_runs[chunk].iter().enumerate() {
@@ -697,7 +706,9 @@ impl<'a> Rows<'a> {
                 at += rows[at..].partition_point(|&row| row < first);
             }
             while let Some(&row) = rows.get(at).filter(|&&row| row < end) {
-                visit(row, at);
+                if let Some(place) = self.place_of(positions[row as usize]) {
+                    take(place, at);
+                }
                 at += 1;
             }
         }
