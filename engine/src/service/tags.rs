@@ -361,8 +361,9 @@ fn has_scope_attributes(source: &SourceRef) -> bool {
 /// Calls `add` with the attribute names of `rows`, and of their resources, scopes, events and links.
 fn note_names(frame: &Frame, rows: &BooleanBuffer, mut add: impl FnMut(Entry)) -> Result<()> {
     let source = frame.source();
+    let chosen = padded_bytes(rows);
     for (at, field) in source.schema().attributes.iter().enumerate() {
-        if frame.presence(at as u32).is_some_and(|present| intersect(present, rows)) {
+        if frame.presence(at as u32).is_some_and(|present| intersect(present, &chosen)) {
             add((SPAN, field.column.key.to_string()));
         }
     }
@@ -399,11 +400,16 @@ fn note_names(frame: &Frame, rows: &BooleanBuffer, mut add: impl FnMut(Entry)) -
     Ok(())
 }
 
-/// Returns true if a bit is set in both.
-fn intersect(one: &BooleanBuffer, other: &BooleanBuffer) -> bool {
-    let one = one.bit_chunks();
-    let other = other.bit_chunks();
-    one.iter_padded().zip(other.iter_padded()).any(|(one, other)| one & other != 0)
+/// Returns `bits` from the first bit of a byte on, followed by zeros.
+fn padded_bytes(bits: &BooleanBuffer) -> Vec<u8> {
+    bits.bit_chunks().iter_padded().flat_map(u64::to_le_bytes).collect()
+}
+
+/// Returns true if a bit is set in both. `other` is a result of [`padded_bytes`].
+fn intersect(one: &BooleanBuffer, other: &[u8]) -> bool {
+    let one = one.sliced();
+    // Most columns belong to other services, so an early exit would only prevent vector instructions.
+    one.as_slice().iter().zip(other).fold(0_u8, |any, (one, other)| any | (one & other)) != 0
 }
 
 /// Adds the values that `field` has in `rows`.
@@ -533,4 +539,24 @@ fn note_distinct(found: &mut Found, vector: &Vector, rows: &BooleanBuffer) {
 /// Returns true if the filter keeps every span, so that it need not be applied.
 pub fn is_trivial(filter: &FieldExpr) -> bool {
     *filter == FieldExpr::Literal(Static::Bool(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bits_outside_a_slice_do_not_intersect() {
+        // Each slice has one set bit, and only set bits around it.
+        let only = |offset: usize, row: usize| {
+            let is_set = |at: usize| at == offset + row || !(offset..offset + 70).contains(&at);
+            BooleanBuffer::collect_bool(100, is_set).slice(offset, 70)
+        };
+        for (first, second) in [(0, 0), (8, 3), (5, 16)] {
+            for (one, other) in [(0, 0), (0, 1), (63, 64), (69, 69), (68, 69)] {
+                let chosen = padded_bytes(&only(second, other));
+                assert_eq!(intersect(&only(first, one), &chosen), one == other);
+            }
+        }
+    }
 }
