@@ -155,12 +155,18 @@ impl<'a> TagQuery<'a> {
             return Ok(());
         }
         for dimension in NAME_LISTS {
-            let (lists, mut known) = (chunk.column(dimension)?, HashSet::new());
+            let lists = chunk.column(dimension)?;
+            let mut known_lists = HashSet::new();
+            let mut known_names = HashSet::new();
             for (key, side) in keys() {
                 let Value::Array(names) = &lists[key] else { continue };
+                // Keys are combinations of few lists, which they share.
+                if !known_lists.insert((names.as_ptr(), side)) {
+                    continue;
+                }
                 for name in names.iter() {
                     if let Value::String(name) = name
-                        && known.insert((name.clone(), side))
+                        && known_names.insert((&**name, side))
                     {
                         tags[side].extend(tag_name_of(name));
                     }
