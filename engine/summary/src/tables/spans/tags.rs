@@ -48,6 +48,8 @@ impl TableReader<'_> {
         filter: &FieldExpr,
         window: Option<Window>,
     ) -> Result<(BTreeSet<Entry>, Ranges)> {
+        // A window makes the page keep a row per key and second, so drop one that excludes nothing.
+        let window = window.filter(|&it| !blocks.iter().all(|block| covers(it, &block.times)));
         let query = TagQuery::of(field, filter, window)
             .filter(|_| !self.segment.is_cut && !blocks.is_empty());
         let Some(query) = query else { return Ok(Default::default()) };
@@ -177,8 +179,29 @@ impl<'a> TagQuery<'a> {
     }
 }
 
+/// Returns true if all of the seconds `times` are known to lie in `window`.
+fn covers(window: Window, times: &Ranges) -> bool {
+    times.hull().is_some_and(|all| {
+        u64::from(window.start_seconds) <= all.start && all.end <= u64::from(window.end_seconds)
+    })
+}
+
 /// Returns the scope and the key of an attribute's dimension, and None for other dimensions.
 fn tag_name_of(dimension: &str) -> Option<Entry> {
     let (scope, key) = dimension.split_once('.')?;
     Some((names::SCOPES.iter().find(|it| it.1 == scope)?.1, key.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_does_not_cover_the_second_that_begins_at_its_end() {
+        let window = Window { start_seconds: 10, end_seconds: 20 };
+        assert!(covers(window, &Ranges::of([10, 19])));
+        assert!(!covers(window, &Ranges::of([10, 20])));
+        assert!(!covers(window, &Ranges::of([9, 19])));
+        assert!(!covers(window, &Ranges::default()));
+    }
 }
