@@ -22,6 +22,7 @@ use super::{
     EXEMPLARS, POSITIONS, SECONDS,
     builder::PAGE_ROWS_MAX,
     columns::{ServiceColumns, cache_key},
+    cursors::skip_codes,
     dimension_hash,
     directory::{BatchHead, PageEntry, ServiceEntry},
     page::{INLINE, PageHeader, VARYING},
@@ -289,42 +290,106 @@ impl Listing {
     }
 }
 
-/// Reads a column shape by shape.
+/// Reads a column shape by shape. A row group has few of the rows of a batch, so only their values are decoded.
 struct ColumnCursor<'a> {
     from: Reader<'a>,
+    /// The stored values, each with its position among those of `attribute` once a wanted row has it.
+    dictionary: Vec<(&'a [u8], Option<u32>)>,
     attribute: ListedAttribute,
 }
 
 impl<'a> ColumnCursor<'a> {
     fn new(key: &str, mut from: Reader<'a>, is_lost: bool) -> Result<Self> {
-        let mut attribute =
-            ListedAttribute { key: key.to_owned(), values: None, spans: Vec::new() };
+        let mut dictionary = Vec::new();
         if !is_lost {
-            // Codes begin at 1.
-            let values = attribute.values.insert(vec![Value::Nil]);
             for _ in 0..from.number::<usize>()? {
-                values.push(value_of(from.bytes()?)?.ok_or_else(corrupt)?);
+                dictionary.push((from.bytes()?, None));
             }
         }
-        Ok(Self { from, attribute })
+        let values = (!is_lost).then(Vec::new);
+        let attribute = ListedAttribute { key: key.to_owned(), values, spans: Vec::new() };
+        Ok(Self { from, dictionary, attribute })
     }
 
     /// `wanted` has ascending rows of the shape, each with its position among the listed spans.
     fn read_shape(&mut self, rows: usize, code: u32, wanted: &[(usize, u32)]) -> Result<()> {
-        let ListedAttribute { values, spans, .. } = &mut self.attribute;
-        let Some(values) = values.as_mut().filter(|_| code == VARYING) else {
+        let Self { from, dictionary, attribute: ListedAttribute { values, spans, .. } } = self;
+        let Some(values) = values else {
             spans.extend(wanted.iter().map(|it| (it.1, code)));
             return Ok(());
         };
-        let mut wanted = wanted.iter().peekable();
-        for row in 0..rows {
-            let code: u32 = self.from.number()?;
-            let inline = if code == INLINE { Some(read_value(&mut self.from, 0)?) } else { None };
-            if let Some(&(_, span)) = wanted.next_if(|it| it.0 == row) {
-                spans.push((span, if code == INLINE { values.len() as u32 } else { code }));
-                values.extend(inline);
+        if code != VARYING {
+            if !wanted.is_empty() {
+                let position = position_of(code, dictionary, values)?;
+                spans.extend(wanted.iter().map(|it| (it.1, position)));
             }
+            return Ok(());
         }
-        Ok(())
+        let mut next_row = 0;
+        for &(row, span) in wanted {
+            skip_codes(from, row - next_row)?;
+            next_row = row + 1;
+            let position = match from.number::<u32>()? {
+                INLINE => {
+                    values.push(read_value(from, 0)?);
+                    values.len() as u32 - 1
+                }
+                code => position_of(code, dictionary, values)?,
+            };
+            spans.push((span, position));
+        }
+        skip_codes(from, rows - next_row)
+    }
+}
+
+/// Returns the position in `values` of the value with `code`, and adds it if it is new. Codes begin at 1.
+/// Errors: `Data`.
+fn position_of(
+    code: u32,
+    dictionary: &mut [(&[u8], Option<u32>)],
+    values: &mut Vec<Value>,
+) -> Result<u32> {
+    let (stored, position) = dictionary.get_mut(code as usize - 1).ok_or_else(corrupt)?;
+    if let Some(known) = *position {
+        return Ok(known);
+    }
+    values.push(value_of(stored)?.ok_or_else(corrupt)?);
+    Ok(*position.insert(values.len() as u32 - 1))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::{bytes::write_bytes, stored_value::write_value};
+
+    #[test]
+    fn a_cursor_decodes_only_the_values_of_wanted_rows() {
+        let stored = |number: i64| {
+            let mut out = Vec::new();
+            write_value(&mut out, &Value::Int(number));
+            out
+        };
+        let mut column = vec![3];
+        for number in [10, 20, 30] {
+            write_bytes(&mut column, &stored(number));
+        }
+        // A shape of four rows: 10, 30, 7 inline, 20. Then one of three: 8 inline, 30, 9.
+        column.extend([1, 3, 0]);
+        column.extend(stored(7));
+        column.extend([2, 0]);
+        column.extend(stored(8));
+        column.extend([3, 0]);
+        column.extend(stored(9));
+
+        let mut cursor = ColumnCursor::new("key", Reader(&column), false).unwrap();
+        cursor.read_shape(4, VARYING, &[(1, 5)]).unwrap();
+        cursor.read_shape(2, 1, &[]).unwrap();
+        cursor.read_shape(2, 2, &[(0, 6)]).unwrap();
+        cursor.read_shape(3, VARYING, &[(1, 7), (2, 8)]).unwrap();
+        assert_eq!(cursor.attribute.values, Some([30, 20, 9].map(Value::Int).to_vec()));
+        assert_eq!(cursor.attribute.spans, [(5, 0), (6, 1), (7, 0), (8, 2)]);
+        assert!(cursor.read_shape(1, 4, &[(0, 9)]).is_err(), "the dictionary has three values");
     }
 }
