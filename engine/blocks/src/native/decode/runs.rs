@@ -9,6 +9,9 @@ use super::bits::{Bits, lowest};
 
 const EVEN_BITS: u64 = 0x5555_5555_5555_5555;
 
+/// The longest repeated run whose header has two bytes.
+const GAP_VALUES_MAX: usize = (1 << 13) - 1;
+
 /// The fault of a page. Loops over runs return this, since the library's error is large enough to
 /// slow them down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,21 +92,29 @@ impl<'a> Runs<'a> {
     }
 
     /// Takes the next run if it is intact, has at most 64 values, and is not near the end. Values
-    /// must have one bit. Returns them in the lowest bits of a word, and their number.
+    /// must have one bit. Returns them in the lowest bits of a word, and their number. If `takes_gaps`,
+    /// also takes a longer run of zeros whose header has at most two bytes.
     ///
-    /// The levels of an attribute are thousands of short runs of both kinds, so a branch on the kind
+    /// The levels of an attribute are thousands of runs of all these kinds, so a branch on the kind
     /// would often be mispredicted.
     #[inline(always)]
-    fn next_short_run(&mut self) -> Option<(u64, usize)> {
+    fn next_simple_run(&mut self, takes_gaps: bool) -> Option<(u64, usize)> {
         let (&header, rest) = self.bytes.split_first()?;
         let word = u64::from_le_bytes(*rest.first_chunk::<8>()?);
-        let (number, packed) = (usize::from(header >> 1), header & 1 == 1);
-        let count = select_unpredictable(packed, number * 8, number);
-        let repeated = select_unpredictable(packed, 0, word & 0xff);
-        if header >= 0x80 || count == 0 || count > self.left.min(64) || repeated > 1 {
+        let packed = header & 1 == 1;
+        let has_second_byte = header >= 0x80;
+        let number = usize::from(header >> 1) & 0x3f;
+        let second_byte = select_unpredictable(has_second_byte, word as usize & 0xff, 0);
+        let count = select_unpredictable(packed, number * 8, number | (second_byte << 6));
+        let value = select_unpredictable(has_second_byte, word >> 8, word) & 0xff;
+        let repeated = select_unpredictable(packed, 0, value);
+        let is_gap = takes_gaps & !packed & (repeated == 0);
+        let count_max = self.left.min(select_unpredictable(is_gap, GAP_VALUES_MAX, 64));
+        if (packed & has_second_byte) | (count == 0) | (count > count_max) | (repeated > 1) {
             return None;
         }
-        self.bytes = &rest[select_unpredictable(packed, number, 1)..];
+        let length = select_unpredictable(packed, number, 1 + usize::from(has_second_byte));
+        self.bytes = &rest[length..];
         self.left -= count;
         Some((select_unpredictable(packed, word, repeated.wrapping_neg()), count))
     }
@@ -194,8 +205,9 @@ fn test_known<const WIDTH: usize>(
     loop {
         if let (1, &[zero, one, ..]) = (WIDTH, passes) {
             let [zero, one] = [zero, one].map(|passes| u64::from(passes).wrapping_neg());
-            while let Some((word, count)) = runs.next_short_run() {
-                out.set_word(at, (word & one | !word & zero) & (u64::MAX >> (64 - count)));
+            while let Some((word, count)) = runs.next_simple_run(zero == 0) {
+                let real = u64::MAX >> (64 - count.min(64));
+                out.set_word(at, (word & one | !word & zero) & real);
                 at += count;
             }
         }

@@ -67,7 +67,7 @@ proptest! {
     #![proptest_config(skein_testkit::effort::proptest_cases(256))]
     #[test]
     fn runs_of_single_bits_are_tested_like_their_values(
-        runs in proptest::collection::vec((any::<bool>(), 1_usize..100, any::<[u8; 12]>()), 0..30),
+        runs in proptest::collection::vec((any::<bool>(), prop_oneof![8 => 1_usize..100, 1 => 100_usize..9_000, 1 => 8_190_usize..8_194], any::<[u8; 12]>()), 0..30),
         passes in any::<[bool; 2]>(),
         unread in 0_usize..80,
     ) {
@@ -79,9 +79,8 @@ proptest! {
                 bytes.extend_from_slice(own);
                 expected.extend((0..8 * own.len()).map(|at| passes[usize::from((own[at / 8] >> (at % 8)) & 1)]));
             } else {
-                // From 64 values on, the header is a varint of two bytes.
-                bytes.push(2 * number as u8);
-                bytes.extend((number >= 64).then_some(1_u8));
+                // The header has two bytes from 64 values on, and three from 8,192 on.
+                skein_spans::otlp::wire::write_varint(&mut bytes, 2 * number as u64);
                 bytes.push(content[0] & 1);
                 expected.resize(expected.len() + number, passes[usize::from(content[0] & 1)]);
             }
