@@ -84,11 +84,6 @@ impl Levels {
         }
     }
 
-    /// Returns the rows that have a value, for a nullable column without lists.
-    pub(super) fn into_present(self) -> Bits {
-        self.present
-    }
-
     /// Returns the levels of the whole column. As many entries have a value as [`take`](Self::take)
     /// has counted. The functions that unpack values rely on this. Errors: corrupt lists.
     pub(super) fn finish(self) -> Result<Entries> {
@@ -132,6 +127,13 @@ impl Lists {
             rows
         })
     }
+}
+
+/// Appends to `present` which of the `count` rows of `page` have a value, for a nullable column without lists.
+/// Unlike [`Levels::take`], it does not count the values. Errors: corrupt levels.
+pub(super) fn add_presence(mut page: &[u8], count: usize, present: &mut Bits) -> Result<()> {
+    Runs::new(part(&mut page)?, 1, count).test(&[false, true], TOO_HIGH, present)?;
+    Ok(())
 }
 
 /// Takes a section that begins with its length from the start of `page`.

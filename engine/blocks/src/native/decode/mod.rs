@@ -52,7 +52,7 @@ pub use self::value_test::ValueTest;
 use self::{
     bits::{Bits, value_places},
     deltas::integers,
-    levels::{Entries, Levels},
+    levels::{Entries, Levels, add_presence},
     numbers::{Order, whole},
     runs::corrupt,
     texts::{end_of_texts, texts},
@@ -329,13 +329,14 @@ pub fn dictionary_may_have(pages: &mut dyn PageReader, text: &str) -> Result<boo
 /// levels are read, so the pages may end after them. Errors: corrupt levels, and pages that do not
 /// begin with levels.
 pub fn presence(pages: &mut dyn PageReader, rows: usize) -> Result<BooleanBuffer> {
-    let (mut levels, mut left) = (Levels::new(Shape { nullable: true, listed: false }), rows);
+    let mut present = Bits::default();
+    let mut left = rows;
     while let Some(page) = pages.get_next_page()? {
         match page {
             Page::DictionaryPage { .. } => {}
             Page::DataPage { buf, num_values, def_level_encoding: Encoding::RLE, .. } => {
                 left = left.checked_sub(num_values as usize).ok_or_else(other_rows)?;
-                levels.take(&mut &buf[..], num_values as usize)?;
+                add_presence(&buf, num_values as usize, &mut present)?;
             }
             _ => return Err(ParquetError::NYI("unsupported level encoding".into())),
         }
@@ -343,7 +344,7 @@ pub fn presence(pages: &mut dyn PageReader, rows: usize) -> Result<BooleanBuffer
     if left > 0 {
         return Err(other_rows());
     }
-    Ok(levels.into_present().finish())
+    Ok(present.finish())
 }
 
 fn other_rows() -> ParquetError {
