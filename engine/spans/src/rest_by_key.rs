@@ -98,7 +98,7 @@ impl<'a> KeyEntry<'a> {
     pub fn rows(&self) -> impl Iterator<Item = usize> + use<'a> {
         let (mut left, mut row) = (self.rows, 0_usize);
         std::iter::from_fn(move || {
-            row = row.checked_add(take_number(&mut left)?)?;
+            row = row.checked_add(take_distance(&mut left)?)?;
             Some(row)
         })
     }
@@ -128,6 +128,18 @@ fn take_number(bytes: &mut &[u8]) -> Option<usize> {
     let (number, used) = read_varint(bytes).ok()?;
     *bytes = &bytes[used..];
     usize::try_from(number).ok()
+}
+
+/// Works like [`take_number`]. The rows of a rare key lie in clusters, so a branch on whether their distance
+/// takes one byte or two would often be mispredicted.
+#[inline]
+fn take_distance(bytes: &mut &[u8]) -> Option<usize> {
+    let Some(&[low, high]) = bytes.first_chunk::<2>().filter(|it| (it[0] & it[1]) < 0x80) else {
+        return take_number(bytes);
+    };
+    let has_high = usize::from(low >> 7);
+    *bytes = &bytes[1 + has_high..];
+    Some(usize::from(low & 0x7f) | ((usize::from(high) * has_high) << 7))
 }
 
 fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
@@ -335,6 +347,17 @@ mod tests {
         let mut builder = RestBuilder::default();
         pieces.iter().for_each(|(row, fields)| builder.add_fields(*row, fields.as_bytes()));
         builder.finish(rows)
+    }
+
+    #[test]
+    fn the_rows_of_a_key_come_back_at_any_distance() {
+        let rows = [0_u32, 0, 127, 255, 256, 16_639, 33_023, 33_024, 33_224, 3_000_000, 3_000_001];
+        let mut bucket = Vec::new();
+        put_bytes(&mut bucket, b"key");
+        put_rows(&mut bucket, &rows.map(|row| (row, &b""[..])), &mut Vec::new());
+        put_bytes(&mut bucket, b"");
+        let found: Vec<usize> = KeyEntry::all_of(&bucket).unwrap()[0].rows().collect();
+        assert_eq!(found, rows.map(|row| row as usize));
     }
 
     #[test]
