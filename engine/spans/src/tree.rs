@@ -11,9 +11,11 @@
 //! order.
 
 mod growth;
+mod place_sort;
 
 use std::{cmp::Ordering, collections::HashMap};
 
+use self::place_sort::PlaceSorter;
 use super::{
     TraceId,
     content::{Essence, SpanContent, masked::masked_copies},
@@ -75,17 +77,20 @@ impl TraceRows {
     }
 }
 
-/// The fields of a span that decide its place.
-#[derive(Clone, Copy)]
+/// The fields of a span that decide its place, and those that are summed up for its trace. They are copied
+/// chunk by chunk, because reading them trace by trace would miss the CPU cache.
+#[derive(Clone, Copy, Default)]
 struct Node {
     row: RowRef,
     span_id: i64,
     parent_span_id: i64,
     start: u64,
+    end: u64,
     kind: i32,
+    wire_bytes: u32,
 }
 
-/// Sorts the rows of `set` into block order. Cost: some 200 ns per span, and 40 bytes of temporary
+/// Sorts the rows of `set` into block order. Cost: some 200 ns per span, and 48 bytes of temporary
 /// memory per span.
 pub fn order_spans(set: &SpanSet) -> SpanOrder {
     order_traces(set, |_| true)
@@ -93,11 +98,17 @@ pub fn order_spans(set: &SpanSet) -> SpanOrder {
 
 /// Sorts the rows of those traces whose number in `set` is wanted.
 fn order_traces(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> SpanOrder {
-    let mut nodes = nodes_by_trace(set, is_wanted);
+    let (mut nodes, ends) = nodes_by_trace(set, is_wanted);
     let rows = nodes.len();
     let mut spans_of: Vec<(TraceRows, &mut [Node])> = Vec::with_capacity(set.traces.min(rows));
-    for nodes in nodes.chunk_by_mut(|a, b| trace_of(set, a.row) == trace_of(set, b.row)) {
-        spans_of.push((summarise(set, nodes), nodes));
+    let mut left = &mut nodes[..];
+    for end in ends {
+        let length = end as usize - (rows - left.len());
+        let (own, later) = std::mem::take(&mut left).split_at_mut(length);
+        left = later;
+        if !own.is_empty() {
+            spans_of.push((summarise(set, own), own));
+        }
     }
     spans_of.sort_unstable_by(|(a, _), (b, _)| newest_first(a, b));
     let mut order = SpanOrder::default();
@@ -106,7 +117,7 @@ fn order_traces(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> SpanOrder {
     order.descendants.reserve(rows);
     let mut scratch = Scratch::default();
     for (trace, nodes) in spans_of {
-        nodes.sort_by_key(place);
+        scratch.sorter.sort(nodes);
         let kept = settle_twins(set, nodes);
         order.duplicates += nodes.len() - kept;
         append_trace(&mut order, trace, &nodes[..kept], &mut scratch);
@@ -128,13 +139,13 @@ impl TreeBuilder {
     #[inline]
     pub fn add_span(&mut self, span_id: i64, parent_span_id: i64, start: u64, kind: i32) {
         let row = (0, self.nodes.len() as u32);
-        self.nodes.push(Node { row, span_id, parent_span_id, start, kind });
+        self.nodes.push(Node { row, span_id, parent_span_id, start, kind, ..Node::default() });
     }
 
     /// Ends the open trace, which must have a span. `trace` has its id and times.
     #[inline]
     pub fn finish_trace(&mut self, trace: TraceRows) {
-        self.nodes.sort_by_key(place);
+        self.scratch.sorter.sort(&mut self.nodes);
         append_trace(&mut self.order, trace, &self.nodes, &mut self.scratch);
         self.nodes.clear();
     }
@@ -159,8 +170,8 @@ fn trace_of(set: &SpanSet, (chunk, row): RowRef) -> u32 {
 }
 
 /// Groups the rows of the wanted traces with a counting sort. The rows of a trace stay in order of
-/// arrival.
-fn nodes_by_trace(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> Vec<Node> {
+/// arrival. Also returns where the nodes of each trace end.
+fn nodes_by_trace(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> (Vec<Node>, Vec<u32>) {
     let mut next = vec![0u32; set.traces + 1];
     for chunk in &set.chunks {
         for &trace in chunk.trace.iter().filter(|&&trace| is_wanted(trace)) {
@@ -170,31 +181,29 @@ fn nodes_by_trace(set: &SpanSet, is_wanted: impl Fn(u32) -> bool) -> Vec<Node> {
     for at in 1..next.len() {
         next[at] += next[at - 1];
     }
-    let blank = Node { row: (0, 0), span_id: 0, parent_span_id: 0, start: 0, kind: 0 };
-    let mut nodes = vec![blank; next[set.traces] as usize];
+    let mut nodes = vec![Node::default(); next[set.traces] as usize];
     for (number, chunk) in set.chunks.iter().enumerate() {
         for row in (0..chunk.len()).filter(|&row| is_wanted(chunk.trace[row])) {
             let at = &mut next[chunk.trace[row] as usize];
+            let start = chunk.start_unix_nano[row] as u64;
             nodes[*at as usize] = Node {
                 row: (number as u32, row as u32),
                 span_id: chunk.span_id[row],
                 parent_span_id: chunk.parent_span_id[row],
-                start: chunk.start_unix_nano[row] as u64,
+                start,
+                end: start.wrapping_add(chunk.duration_nanos[row] as u64),
                 kind: chunk.kind[row],
+                wire_bytes: chunk.wire_bytes[row],
             };
             *at += 1;
         }
     }
-    nodes
+    (nodes, next)
 }
 
 fn summarise(set: &SpanSet, nodes: &[Node]) -> TraceRows {
-    let mut wire_bytes = 0;
-    let (start, end) = trace_times(nodes.iter().map(|node| {
-        let (chunk, row) = (&set.chunks[node.row.0 as usize], node.row.1 as usize);
-        wire_bytes += u64::from(chunk.wire_bytes[row]);
-        (node.start, node.start.wrapping_add(chunk.duration_nanos[row] as u64))
-    }));
+    let wire_bytes: u64 = nodes.iter().map(|node| u64::from(node.wire_bytes)).sum();
+    let (start, end) = trace_times(nodes.iter().map(|node| (node.start, node.end)));
     let (chunk, row) = (&set.chunks[nodes[0].row.0 as usize], nodes[0].row.1 as usize);
     TraceRows {
         id_high: chunk.trace_id_high[row],
@@ -213,6 +222,7 @@ const NO_PARENT: u32 = u32::MAX;
 /// Buffers that are reused from trace to trace.
 #[derive(Default)]
 struct Scratch {
+    sorter: PlaceSorter,
     by_id: Vec<(i64, Role, u32)>,
     /// A hash table of nodes by their ids.
     slots: Vec<u32>,
@@ -225,12 +235,7 @@ struct Scratch {
     position: Vec<u32>,
 }
 
-/// Returns the sort key of siblings.
-fn place(node: &Node) -> (u64, u64) {
-    (node.start, node.span_id as u64)
-}
-
-/// Appends a trace whose spans are sorted by [`place`].
+/// Appends a trace whose spans are sorted by start and span id.
 fn append_trace(
     order: &mut SpanOrder,
     mut trace: TraceRows,
