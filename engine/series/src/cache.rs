@@ -60,7 +60,7 @@ use super::{batch, compare::HighCardinality, packed::PackedBatch};
 const INTERVALS_MAX: u64 = 1 << 14;
 /// An entry may take at most this fraction of the cache.
 const ENTRY_PART: u64 = 16;
-/// New entries are compressed once this fraction of the cache is in use. Until then, speed matters more.
+/// New series are compressed once this fraction of the cache is in use. Until then, speed matters more.
 const UNCOMPRESSED_PART: u64 = 4;
 /// The size of a packed row that has only a series, an interval and a count.
 const PACKED_ROW_BYTES: u64 = 16;
@@ -378,7 +378,9 @@ impl PartialCache {
         let in_query = slot.to_query(series)?;
         let (mut packed, now) = (PackedBatch::of(series, batch::nothing())?, self.age_seconds());
         // The counts of `compare()` have a compact encoding of their own.
-        if slot.known.is_none() && self.should_compress(&packed, series.num_rows()) {
+        if slot.known.is_none()
+            && self.should_compress(&packed, series.num_rows(), self.bytes_max / UNCOMPRESSED_PART)
+        {
             packed.compress()?;
         }
         self.evict_idle(now);
@@ -393,12 +395,13 @@ impl PartialCache {
         self.entries.insert(key, if fits { entry } else { Entry::TooLarge });
     }
 
-    fn should_compress(&self, packed: &PackedBatch, rows: usize) -> bool {
+    /// Returns true if the entry is large, or the cache has more than `crowded_bytes`.
+    fn should_compress(&self, packed: &PackedBatch, rows: usize, crowded_bytes: u64) -> bool {
         let (bytes, entry_max) = (packed.memory_bytes() as u64, self.bytes_max / ENTRY_PART);
         let uncompressed_max = self.bytes_max / UNCOMPRESSED_PART;
         // No query reserves the memory of an unpacked entry, so compression must not admit huge ones.
         let is_bounded = bytes <= uncompressed_max && rows as u64 * PACKED_ROW_BYTES <= entry_max;
-        is_bounded && (bytes > entry_max / 2 || self.entries.weighted_size() > uncompressed_max)
+        is_bounded && (bytes > entry_max / 2 || self.entries.weighted_size() > crowded_bytes)
     }
 
     /// Returns the encoded counts of the baseline with this name.

@@ -33,7 +33,7 @@
 //! | [`sample`] | reading only some row groups |
 //! | [`partial`] | partial series: adding and merging |
 //! | [`batch`] | partial series as record batches |
-//! | [`cache`], [`packed`] | keeping the partial series of row groups for later queries |
+//! | [`cache`], [`packed`], `narrowed` | keeping the partial series of row groups for later queries |
 //! | [`evaluate`] | evaluating a whole query from the series of its operands |
 //! | [`edges`] | omitting the steps that are still running, or that retention cuts |
 //! | [`missing`] | zeros for the groups that one side of a ratio lacks |
@@ -58,6 +58,7 @@ pub mod exemplars;
 pub mod grid;
 mod groups;
 pub mod missing;
+mod narrowed;
 pub mod numbers;
 pub mod observe;
 pub mod packed;

@@ -1,6 +1,6 @@
 //! Packs record batches that stay in memory for long. A column is not stored if it equals that of a
 //! common batch, which the caller also has when it unpacks. A column with one value is stored as
-//! one row, and repeated byte strings are stored once. Large columns can also be compressed.
+//! one row, and repeated byte strings are stored once. Large columns can also be narrowed or compressed.
 
 use std::cell::RefCell;
 
@@ -14,11 +14,16 @@ use arrow::{
 use skein_base::error::{Error, Result};
 use zstd::bulk::{Compressor, Decompressor};
 
+use crate::narrowed::NarrowedArray;
+
 /// Byte strings of at most this total size get no dictionary, which would be no smaller.
 const FEW_BYTES: usize = 256;
 /// Smaller columns are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 1024;
 const COMPRESSION_LEVEL: i32 = 1;
+
+/// Packs a column whose rows differ.
+type PackVarying = fn(&ArrayRef) -> Result<PackedColumn>;
 
 /// A batch in few bytes.
 #[derive(Debug)]
@@ -38,6 +43,8 @@ enum PackedColumn {
     Distinct(ArrayRef),
     /// The unchanged column.
     All(ArrayRef),
+    /// Integers or dictionary keys in fewer bytes.
+    Narrowed(Box<NarrowedArray>),
     /// The array of `Distinct` or `All`.
     Compressed(Box<CompressedArray>),
 }
@@ -58,11 +65,24 @@ impl PackedBatch {
     /// Packs `batch`. Columns that equal those of `common`, a batch of the same schema, are not
     /// stored. Cost: a copy, and one look-up per byte string. Errors: `Internal`.
     pub fn of(batch: &RecordBatch, common: &RecordBatch) -> Result<Self> {
+        Self::with(batch, common, PackedColumn::copied)
+    }
+
+    /// Works like [`of`](Self::of), and narrows long columns of integers or dictionary keys. These
+    /// are never compressed.
+    pub(crate) fn narrowed(batch: &RecordBatch, common: &RecordBatch) -> Result<Self> {
+        Self::with(batch, common, |array| match NarrowedArray::of(array) {
+            Some(narrowed) => Ok(PackedColumn::Narrowed(Box::new(narrowed))),
+            None => PackedColumn::copied(array),
+        })
+    }
+
+    fn with(batch: &RecordBatch, common: &RecordBatch, pack: PackVarying) -> Result<Self> {
         let columns = batch
             .columns()
             .iter()
             .zip(common.columns())
-            .map(|(column, common)| PackedColumn::of(column, common));
+            .map(|(column, common)| PackedColumn::of(column, common, pack));
         Ok(Self {
             schema: batch.schema(),
             columns: columns.collect::<Result<_>>()?,
@@ -104,6 +124,7 @@ impl PackedBatch {
     pub fn memory_bytes(&self) -> usize {
         let column = |column: &PackedColumn| match column {
             PackedColumn::Common => 0,
+            PackedColumn::Narrowed(array) => array.memory_bytes(),
             PackedColumn::Compressed(array) => array.memory_bytes(),
             PackedColumn::One(array) | PackedColumn::Distinct(array) | PackedColumn::All(array) => {
                 array.get_array_memory_size()
@@ -115,7 +136,7 @@ impl PackedBatch {
 }
 
 impl PackedColumn {
-    fn of(array: &ArrayRef, common: &ArrayRef) -> Result<Self> {
+    fn of(array: &ArrayRef, common: &ArrayRef, pack: PackVarying) -> Result<Self> {
         let rows = array.len();
         if rows <= common.len() && *array == common.slice(0, rows) {
             return Ok(Self::Common);
@@ -124,6 +145,11 @@ impl PackedColumn {
         if rows > 0 && array.slice(1, rows - 1) == array.slice(0, rows - 1) {
             return Ok(Self::One(shrunk(take(array, &UInt32Array::from(vec![0]), None)?)));
         }
+        pack(array)
+    }
+
+    fn copied(array: &ArrayRef) -> Result<Self> {
+        let rows = array.len();
         let bytes = array.as_binary_opt::<i32>().map_or(0, |strings| strings.values().len());
         if bytes > FEW_BYTES {
             let dictionary =
@@ -140,6 +166,7 @@ impl PackedColumn {
             Self::One(array) => take(array, &UInt32Array::from(vec![0; rows]), None)?,
             Self::Distinct(array) => cast(array, common.data_type())?,
             Self::All(array) => array.clone(),
+            Self::Narrowed(array) => array.widen()?,
             Self::Compressed(array) => {
                 thread_local! {
                     // A new context costs more than decompressing a small column.

@@ -21,6 +21,9 @@ use crate::packed::PackedBatch;
 
 /// Rows leave this fraction of the cache to other entries.
 const RESERVED_PART: u64 = 4;
+/// Rows are compressed once this fraction of the cache is in use. That is later than for series, because
+/// rows expire soon, and one sample of incident detection can fill a quarter.
+const UNCOMPRESSED_ROWS_PART: u64 = 2;
 
 /// The place in the cache for the rows of one scan in one row group.
 #[derive(Debug)]
@@ -143,9 +146,9 @@ impl PartialCache {
         rows: &RecordBatch,
         runs: Option<Vec<TraceRun>>,
     ) -> Result<()> {
-        let mut packed = PackedBatch::of(rows, &RecordBatch::new_empty(rows.schema()))?;
+        let mut packed = PackedBatch::narrowed(rows, &RecordBatch::new_empty(rows.schema()))?;
         // A scan reserves the memory of the rows that it unpacks, so their number needs no limit.
-        if self.should_compress(&packed, 0) {
+        if self.should_compress(&packed, 0, self.bytes_max / UNCOMPRESSED_ROWS_PART) {
             packed.compress()?;
         }
         let traces = EntryTraces { excluded: slot.excluded, runs: runs.map(Vec::into_boxed_slice) };
