@@ -72,35 +72,28 @@ impl Sketch {
         Some(())
     }
 
-    /// Returns the bytes of the sketch, or None if it has no numbers.
-    pub(super) fn encode(&mut self) -> Option<Vec<u8>> {
+    /// Writes the sketch to `buffer` and returns its bytes, or None if it has no numbers.
+    pub(super) fn encode_in<'a>(&mut self, buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         self.join();
         self.buckets.first()?;
         let is_whole = self.buckets.iter().all(|(_, count)| count % PARTS == 0);
-        let (version, unit) = if is_whole { (VERSION, PARTS) } else { (VERSION_WITH_FRACTIONS, 1) };
-        // The first distance takes five bytes, and few others take more than one.
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + 8 + 3 * self.buckets.len());
-        bytes.push(version);
-        bytes.extend_from_slice(&self.least.to_le_bytes());
-        bytes.extend_from_slice(&self.greatest.to_le_bytes());
+        let version = if is_whole { VERSION } else { VERSION_WITH_FRACTIONS };
+        buffer.clear();
+        buffer.push(version);
+        buffer.extend_from_slice(&self.least.to_le_bytes());
+        buffer.extend_from_slice(&self.greatest.to_le_bytes());
         let mut before = BEFORE_ALL_KEYS;
         for &(key, count) in &self.buckets {
-            write_varint(&mut bytes, key.abs_diff(before).into());
-            write_varint(&mut bytes, count / unit);
+            write_varint(buffer, key.abs_diff(before).into());
+            write_varint(buffer, if is_whole { count / PARTS } else { count });
             before = key;
         }
-        Some(bytes)
+        Some(buffer.as_slice())
     }
 
-    /// Estimates the number of rank `⌈share·n⌉` among the `n` numbers. Returns None if there are
-    /// none.
-    pub(super) fn percentile(&mut self, share: f64) -> Option<f64> {
-        self.join();
-        let part = Weight(Weight::ONE.0 / u128::from(PARTS));
-        let weighted = |&(key, count): &(i32, u64)| (key, part.times(count));
-        let found = quantile_of(share, &self.buckets.iter().map(weighted).collect::<Vec<_>>());
-        // The middle of a bucket may lie beyond all numbers, for example if they are all the same.
-        (!found.is_nan()).then(|| found.max(self.least).min(self.greatest))
+    #[cfg(test)]
+    pub(super) fn encode(&mut self) -> Option<Vec<u8>> {
+        self.encode_in(&mut Vec::new()).map(<[u8]>::to_vec)
     }
 
     /// Returns true if nothing has been counted.
@@ -146,6 +139,33 @@ impl Sketch {
     }
 }
 
+/// Takes percentiles of encoded sketches, one after the other in the same memory.
+#[derive(Debug, Default)]
+pub(super) struct SketchReader {
+    least: f64,
+    greatest: f64,
+    buckets: Vec<(i32, Weight)>,
+}
+
+impl SketchReader {
+    /// Replaces the current sketch. Returns None if `bytes` are no sketch.
+    pub(super) fn read(&mut self, bytes: &[u8]) -> Option<()> {
+        const PART: Weight = Weight(Weight::ONE.0 / PARTS as u128);
+        self.buckets.clear();
+        (self.least, self.greatest) =
+            decode(bytes, |key, count| self.buckets.push((key, PART.times(count))))?;
+        Some(())
+    }
+
+    /// Estimates the number of rank `⌈share·n⌉` among the `n` numbers. Returns None if there are
+    /// none.
+    pub(super) fn percentile(&self, share: f64) -> Option<f64> {
+        let found = quantile_of(share, &self.buckets);
+        // The middle of a bucket may lie beyond all numbers, for example if they are all the same.
+        (!found.is_nan()).then(|| found.max(self.least).min(self.greatest))
+    }
+}
+
 /// Returns true if `bytes` are an encoded sketch.
 pub(super) fn is_sketch(bytes: &[u8]) -> bool {
     decode(bytes, |_, _| {}).is_some()
@@ -185,6 +205,16 @@ mod tests {
     use skein_testkit::effort::{proptest_cases, sample_or_all};
 
     use super::*;
+
+    impl Sketch {
+        fn percentile(&mut self, share: f64) -> Option<f64> {
+            let mut reader = SketchReader::default();
+            // Nothing of an earlier sketch may remain.
+            reader.read(&sketch_of(&[-7.0, 3e20]).encode().unwrap()).unwrap();
+            reader.read(&self.encode()?).unwrap();
+            reader.percentile(share)
+        }
+    }
 
     fn sketch_of(numbers: &[f64]) -> Sketch {
         let mut sketch = Sketch::default();

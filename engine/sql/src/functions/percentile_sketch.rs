@@ -4,14 +4,14 @@
 //! Percentiles of small groups cannot be combined to those of larger groups, but sketches can. So
 //! one pass over the spans gives the percentiles of each minute and those of the whole hour.
 
-use std::{borrow::Cow, sync::Arc};
+use std::sync::Arc;
 
 use arrow::{
-    array::{Array, ArrayRef, AsArray, BooleanArray, LargeBinaryArray},
+    array::{Array, ArrayRef, AsArray, BooleanArray, LargeBinaryBuilder},
     datatypes::{DataType, Field, FieldRef, Float64Type},
 };
 use datafusion::{
-    common::{Result, ScalarValue, exec_datafusion_err, plan_err},
+    common::{DataFusionError, Result, ScalarValue, exec_datafusion_err, plan_err},
     logical_expr::{
         Accumulator, AggregateUDFImpl, Documentation, EmitTo, GroupsAccumulator, Signature,
         Volatility,
@@ -30,10 +30,9 @@ const NAME: &str = "percentile_sketch";
 /// The type of a sketch in SQL.
 pub(super) const SKETCH: DataType = DataType::LargeBinary;
 
-/// Adds an encoded sketch to `sketch`. Errors: the bytes are no sketch.
-pub(super) fn merge(sketch: &mut Sketch, bytes: &[u8]) -> Result<()> {
-    let refusal = || exec_datafusion_err!("invalid sketch: create one with {NAME}()");
-    sketch.add_encoded(bytes).ok_or_else(refusal)
+/// Returns the error for bytes that are no sketch.
+pub(super) fn invalid_sketch() -> DataFusionError {
+    exec_datafusion_err!("invalid sketch: create one with {NAME}()")
 }
 
 /// The function.
@@ -124,20 +123,20 @@ impl Group {
             self.only = Some(bytes.into());
             return Ok(());
         }
-        merge(self.decoded()?, bytes)
+        self.decoded()?.add_encoded(bytes).ok_or_else(invalid_sketch)
     }
 
     fn decoded(&mut self) -> Result<&mut Sketch> {
         if let Some(bytes) = self.only.take() {
-            merge(&mut self.sketch, &bytes)?;
+            self.sketch.add_encoded(&bytes).ok_or_else(invalid_sketch)?;
         }
         Ok(&mut self.sketch)
     }
 
-    fn encode(&mut self) -> Option<Cow<'_, [u8]>> {
+    fn encode_in<'a>(&'a mut self, buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         match &self.only {
-            Some(bytes) => Some(Cow::Borrowed(&bytes[..])),
-            None => self.sketch.encode().map(Cow::Owned),
+            Some(bytes) => Some(&bytes[..]),
+            None => self.sketch.encode_in(buffer),
         }
     }
 
@@ -194,10 +193,14 @@ impl GroupsAccumulator for Sketches {
     }
 
     fn evaluate(&mut self, which: EmitTo) -> Result<ArrayRef> {
-        let mut taken = which.take_needed(&mut self.groups);
+        let taken = which.take_needed(&mut self.groups);
         self.bucket_bytes -= taken.iter().map(Group::memory_bytes).sum::<usize>();
-        let encoded: LargeBinaryArray = taken.iter_mut().map(Group::encode).collect();
-        Ok(Arc::new(encoded))
+        let mut encoded = LargeBinaryBuilder::with_capacity(taken.len(), 0);
+        let mut buffer = Vec::new();
+        for mut group in taken {
+            encoded.append_option(group.encode_in(&mut buffer));
+        }
+        Ok(Arc::new(encoded.finish()))
     }
 
     fn state(&mut self, which: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -233,8 +236,8 @@ impl Accumulator for OneSketch {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let encoded = self.0.groups.first_mut().and_then(Group::encode);
-        Ok(ScalarValue::LargeBinary(encoded.map(Cow::into_owned)))
+        let encode = |group: &mut Group| group.encode_in(&mut Vec::new()).map(<[u8]>::to_vec);
+        Ok(ScalarValue::LargeBinary(self.0.groups.first_mut().and_then(encode)))
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -249,6 +252,8 @@ impl Accumulator for OneSketch {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use arrow::array::LargeBinaryArray;
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! `sketch_percentile(sketch, share)`: a percentile of the numbers in a [`Sketch`].
+//! `sketch_percentile(sketch, share)`: a percentile of the numbers in a [sketch](crate::sketch).
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use datafusion::{
     },
 };
 
-use super::percentile_sketch::{SKETCH, merge};
-use crate::{sketch::Sketch, system::documentation};
+use super::percentile_sketch::{SKETCH, invalid_sketch};
+use crate::{sketch::SketchReader, system::documentation};
 
 const NAME: &str = "sketch_percentile";
 
@@ -65,8 +65,9 @@ impl ScalarUDFImpl for SketchPercentile {
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;
         let (sketches, shares) =
             (arrays[0].as_binary::<i64>(), arrays[1].as_primitive::<Float64Type>());
+        let mut reader = SketchReader::default();
         let found = sketches.iter().zip(shares).map(|(bytes, share)| match bytes.zip(share) {
-            Some((bytes, share)) => percentile(bytes, share),
+            Some((bytes, share)) => percentile(&mut reader, bytes, share),
             None => Ok(None),
         });
         Ok(ColumnarValue::Array(Arc::new(found.collect::<Result<Float64Array>>()?)))
@@ -77,11 +78,10 @@ impl ScalarUDFImpl for SketchPercentile {
     }
 }
 
-fn percentile(bytes: &[u8], share: f64) -> Result<Option<f64>> {
+fn percentile(reader: &mut SketchReader, bytes: &[u8], share: f64) -> Result<Option<f64>> {
     if !(0.0..=1.0).contains(&share) {
         return exec_err!("{NAME}() takes a fraction from 0 to 1, such as 0.95, not {share}");
     }
-    let mut sketch = Sketch::default();
-    merge(&mut sketch, bytes)?;
-    Ok(sketch.percentile(share))
+    reader.read(bytes).ok_or_else(invalid_sketch)?;
+    Ok(reader.percentile(share))
 }
