@@ -38,10 +38,10 @@ export interface SlowTrace {
  */
 export async function slowest(range: Range, signal: AbortSignal): Promise<SlowTrace[]> {
   // Only the operations with the slowest traces can get a place, so only the first traces of these are sorted.
-  const operations = `SELECT * FROM (SELECT *, rank() OVER (ORDER BY longest DESC NULLS LAST) AS place FROM (
-      SELECT root_service_name AS own_service, root_name AS own_name, max(duration_nanos) AS longest,
-        count(CASE WHEN span_count > 1 THEN weight END) / 10.0 AS places
-      FROM ${tracesByRoot(range)} GROUP BY 1, 2)) WHERE place <= ${LISTED}`;
+  // The limit also tells the planner that the join need not repartition the traces.
+  const operations = `SELECT root_service_name AS own_service, root_name AS own_name, max(duration_nanos) AS longest,
+      count(CASE WHEN span_count > 1 THEN weight END) / 10.0 AS places
+    FROM ${tracesByRoot(range)} GROUP BY 1, 2 ORDER BY longest DESC NULLS LAST, 1, 2 LIMIT ${LISTED}`;
   const rows = await sql(
     `SELECT * FROM (SELECT trace_id, root_service_name, root_name, start_time, duration_nanos AS nanos, places,
          row_number() OVER (PARTITION BY root_service_name, root_name ORDER BY duration_nanos DESC NULLS LAST, trace_id) AS nth
