@@ -2,7 +2,16 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Incident, Requests } from "../app/ask/analysis.ts";
 import { elapsed, latestPart, narrowed, zoomed } from "../app/ask/volume.ts";
-import { lineOf, markedOf, planOf, secondsOf, statements, trimmed } from "../app/home/data.ts";
+import {
+  lineOf,
+  markedOf,
+  overallSteps,
+  planOf,
+  secondsOf,
+  servicesOf,
+  statements,
+  trimmed,
+} from "../app/home/data.ts";
 import {
   differenceText,
   figuresText,
@@ -129,13 +138,40 @@ test("a line ends before the step that is still filling", () => {
 
 test("zoomed lines begin and end with requests", () => {
   const line = [0, 3, 0, 2, 0, 0];
-  const overall = { perSecond: 1, errorRatio: 1 };
-  const figures = { name: "a", calls: 5, errors: 5, ...overall, overall, p50: 1, p95: 1, p99: 1 };
+  const figures = { name: "a", calls: 5, errors: 5, perSecond: 1, errorRatio: 1, p50: 1, p95: 1, p99: 1 };
   const steps = line.map((calls) => (calls > 0 ? { ...figures, calls, errors: calls } : undefined));
   const services = [{ ...figures, steps }];
   const table = trimmed({ ...planOf(minutes(0, 6), 1e9, REQUESTS, LATER), services });
   assert.deepEqual([table.grid, lineOf(table.services[0].steps, "errors")], [minutes(1, 4), [3, 0, 2]]);
   assert.deepEqual(lineOf(table.services[0].steps, "errorRatio"), [1, Number.NaN, 1]);
+});
+
+test("the steps of services come from lists or from rows, and add up", () => {
+  const plan = { ...planOf(minutes(1, 4), 9, REQUESTS, LATER), stepMs: MINUTE };
+  const listed = (service: string, starts: number[], calls: string, errors: string, p95: string) => {
+    const step_starts = starts.map((minute) => minute * MINUTE).join();
+    return {
+      service,
+      calls: 1,
+      p50_nanos: 1,
+      step_starts,
+      step_calls: calls,
+      step_errors: errors,
+      step_p95_nanos: p95,
+    };
+  };
+  const rows = [listed("", [3, 1, 3], "60,30,60", "6,0,0", "5,7,9"), listed("b", [1, 4], "90,600", "30,1", ",2")];
+  const all = servicesOf(plan, rows);
+  assert.deepEqual(lineOf(all[0].steps, "perSecond"), [0.5, 0, 2]);
+  assert.deepEqual(lineOf(all[0].steps, "p95"), [7, Number.NaN, Number.NaN]);
+  assert.deepEqual(overallSteps(all), [
+    { perSecond: 2, errorRatio: 0.25 },
+    undefined,
+    { perSecond: 2, errorRatio: 0.05 },
+  ]);
+  const step = { service: "a", time: 3 * MINUTE, calls: 120, errors: 30, p95_nanos: 4 };
+  const [{ steps }] = servicesOf({ ...plan, isExact: false }, [{ service: "a" }, step]);
+  assert.deepEqual(steps, [undefined, { calls: 120, errors: 30, p95: 4, perSecond: 2, errorRatio: 0.25 }, undefined]);
 });
 
 test("rollups count the spans that the server calls requests", () => {

@@ -63,7 +63,7 @@ test("an export has the rates of its table, with the divisor from when the plan 
     const plan = planOf({ from: 0, to: 60_000 }, spans, REQUESTS, 45_000);
     assert.match(exportStatement(plan), /^SELECT .*, per_second, error_ratio\n/);
     for (const statement of [exportStatement(plan), statements(plan)[0]]) {
-      assert.match(statement, /calls::DOUBLE \/ (45|CASE WHEN time IS NULL THEN 45 ELSE \d+ END) AS per_second/);
+      assert.match(statement, /calls::DOUBLE \/ 45 AS per_second/);
     }
   }
 });

@@ -219,6 +219,11 @@ export function plain(value: unknown): string | number | null {
   return typeof value === "bigint" && Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
 }
 
+/** Reads a list of numbers, which a {@link Row} has as text. A null in it is NaN. */
+export function numbersOf(list: Row[string]): number[] {
+  return String(list).split(",").map(Number.parseFloat);
+}
+
 /** An error in words for the reader. */
 export function problemText(error: unknown): string {
   return error instanceof Refused ? error.message : `Unexpected error in the web UI: ${error}`;

@@ -3,7 +3,7 @@
 import type { Incident } from "../ask/analysis.ts";
 import { Line } from "../parts/line.tsx";
 import { count, duration, markText, percent, timeMarks } from "../time.ts";
-import { lineOf, overallSteps, type Table } from "./data.ts";
+import { lineOf, overallSteps, type Table, together } from "./data.ts";
 import { type Measure, measuredText, measureOf } from "./incident.ts";
 import { rate } from "./names.ts";
 
@@ -12,7 +12,7 @@ const MARKS = 5;
 export function Charts({ table, incidents, utc }: { table: Table; incidents: Incident[]; utc: boolean }) {
   const { services } = table;
   const steps = overallSteps(services);
-  const { overall } = services[0];
+  const overall = together(services);
   const [slow] = services;
   const chart = (title: string, value: string, note: string, line: ChartLine) => {
     const { values, show, marked, kind, grid = table.grid } = line;

@@ -2,7 +2,7 @@
 // about `READ_MAX` spans. Beyond that, rollups answer the table and the charts, and the lists read a part of the time.
 
 import { type Changes, changes, type Incident, type Requests, requestsIn } from "../ask/analysis.ts";
-import { problemText, type QueryName, queryName, type Row, sql } from "../ask/api.ts";
+import { numbersOf, problemText, type QueryName, queryName, type Row, sql } from "../ask/api.ts";
 import { name as column, ERROR_RATIO, sketchOf, text, time, weighted } from "../ask/sql.ts";
 import { FALLBACKS, oneOf, quote } from "../ask/traceql.ts";
 import { filledPart, latestPart, MINUTE_MS, overlap, series, type Volume, volume } from "../ask/volume.ts";
@@ -35,15 +35,11 @@ export interface Totals {
 
 export type Rates = Pick<Totals, "perSecond" | "errorRatio">;
 
-/** The figures of a service over the whole time, or in one step. */
-export interface Figures extends Totals {
-  /** Those of all services together in the same time. */
-  overall: Rates;
-}
+export type Step = Pick<Totals, "calls" | "errors" | "perSecond" | "errorRatio" | "p95">;
 
-export interface Service extends Figures {
+export interface Service extends Totals {
   /** Undefined in a step without requests. */
-  steps: (Figures | undefined)[];
+  steps: (Step | undefined)[];
 }
 
 /** Returns the line of a figure. In a step without requests, the rate and the errors are 0, and other figures are NaN. */
@@ -51,9 +47,19 @@ export function lineOf(steps: (Partial<Totals> | undefined)[], key: keyof Rates 
   return steps.map((step) => step?.[key] ?? (key === "perSecond" || key === "errors" ? 0 : Number.NaN));
 }
 
+/** Returns the rates of several services together, from their figures for the same time. */
+export function together(parts: Step[]): Rates {
+  const sum = (key: keyof Step) => parts.reduce((total, part) => total + part[key], 0);
+  return { perSecond: sum("perSecond"), errorRatio: sum("errors") / sum("calls") };
+}
+
 /** Returns the rates of all services together in each step. */
 export function overallSteps(services: Service[]): (Rates | undefined)[] {
-  return services[0]?.steps.map((_, at) => services.find(({ steps }) => steps[at])?.steps[at]?.overall) ?? [];
+  const overallAt = (at: number) => {
+    const busy = services.flatMap(({ steps }) => steps[at] ?? []);
+    return busy.length > 0 ? together(busy) : undefined;
+  };
+  return services[0]?.steps.map((_, at) => overallAt(at)) ?? [];
 }
 
 /** How the requests are counted. */
@@ -151,7 +157,7 @@ export function markedOf({ grid, stepMs }: Plan, { start, end }: Incident): [num
 }
 
 /** Adds `per_second` and `error_ratio`. The outer SELECT does not affect whether `counts` reads rollups. */
-function withRates(counts: string, seconds: number | string, hasLifetime = false): string {
+function withRates(counts: string, seconds: number, hasLifetime = false): string {
   const rate = `calls::DOUBLE / ${seconds}`;
   return `SELECT *, ${hasLifetime ? `coalesce(lifetime_rate, ${rate})` : rate} AS per_second, ${ERROR_RATIO}\nFROM (${counts}) counted`;
 }
@@ -203,17 +209,19 @@ export function requestsQuery({ isExact, requests }: Plan, service: string, cond
   return isExact ? `{ resource.service.name = ${quote(service)} } !> ${spans}` : spans;
 }
 
-/** Reads the spans once: the row of a service, which has no time, is added up from its steps. */
+/** Reads the spans once: the row of a service is added up from its steps, and has these as lists. */
 function fromSpans(plan: Plan): string {
   const { grid, stepMs } = plan;
   const { stored, key, alias, where } = grouping(plan);
   const step = `INTERVAL '${stepMs} milliseconds'`;
-  // Adding an interval and replacing nulls are slow, so they are done for each step and not for each span.
-  return `SELECT ${alias}, step_start + ${step} AS time, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")}
+  // Replacing nulls is slow, so it is done for each step and not for each span.
+  return `SELECT ${alias}, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")},
+  array_agg(step_start) AS step_starts, array_agg(calls) AS step_calls, array_agg(errors) AS step_errors,
+  array_agg(sketch_percentile(sketch, 0.95)) AS step_p95_nanos
 FROM (SELECT ${stored ? "coalesce(CAST(grouped AS VARCHAR), '')" : "grouped"} AS ${alias}, calls, errors, step_start, sketch
   FROM (SELECT ${stored ?? key} AS grouped, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) AS step_start, ${SKETCH} AS sketch
     FROM ${entries(plan)}${where} GROUP BY 1, 4))
-GROUP BY ${alias}, ROLLUP (step_start)`;
+GROUP BY ${alias}`;
 }
 
 function fromRollups(plan: Plan, perStep: boolean): string {
@@ -236,21 +244,10 @@ function fromRollups(plan: Plan, perStep: boolean): string {
 ) durations USING (${alias}${perStep ? ", time" : ""})`;
 }
 
-/** The statements for the table. Their rows with a `time` are the steps that end then, the others are totals. */
+/** The statements for the table. The first has the totals. Rollups need a second, with a row for the step that ends at each `time`. */
 export function statements(plan: Plan): string[] {
-  const withOverall = (counts: string, seconds: number | string, over: string) =>
-    `SELECT *, sum(per_second) OVER (${over}) AS overall_per_second,
-  (sum(errors) OVER (${over}))::DOUBLE / sum(calls) OVER (${over}) AS overall_error_ratio
-FROM (${withRates(counts, seconds)}) rates`;
-  const whole = secondsOf(plan);
-  const step = plan.stepMs / 1000;
-  if (plan.isExact) {
-    return [withOverall(fromSpans(plan), `CASE WHEN time IS NULL THEN ${whole} ELSE ${step} END`, "PARTITION BY time")];
-  }
-  return [
-    withOverall(fromRollups(plan, false), whole, ""),
-    withOverall(fromRollups(plan, true), step, "PARTITION BY time"),
-  ];
+  if (plan.isExact) return [withRates(fromSpans(plan), secondsOf(plan))];
+  return [servicesStatement(plan), fromRollups(plan, true)];
 }
 
 /** Reads a row of {@link servicesStatement}. */
@@ -275,20 +272,33 @@ export async function services(plan: Plan, signal: AbortSignal, name?: QueryName
 }
 
 /** Reads the rows of {@link statements}. */
-export function servicesOf(plan: Plan, rows: Row[]): Service[] {
-  const figuresOf = (row: Row): Figures => ({
-    ...totalsOf(row),
-    overall: { perSecond: Number(row.overall_per_second), errorRatio: Number(row.overall_error_ratio) },
-  });
-  const length = (plan.grid.to - plan.grid.from) / plan.stepMs;
-  const totals = rows.filter(({ time }) => !time);
-  const all = totals.map((row): Service => ({ ...figuresOf(row), steps: Array.from({ length }) }));
+export function servicesOf({ grid, stepMs, isExact }: Plan, rows: Row[]): Service[] {
+  const length = (grid.to - grid.from) / stepMs;
+  const addStep = ({ steps }: Service, start: number, own: Pick<Step, "calls" | "errors" | "p95">) => {
+    const at = Math.round((start - grid.from) / stepMs);
+    if (at < 0 || at >= length) return;
+    // A missing name and an empty one are one service, and each lists its steps. Percentiles cannot be added.
+    const other = steps[at];
+    const calls = own.calls + (other?.calls ?? 0);
+    const errors = own.errors + (other?.errors ?? 0);
+    const p95 = other ? Number.NaN : own.p95;
+    steps[at] = { calls, errors, p95, perSecond: calls / (stepMs / 1000), errorRatio: errors / calls };
+  };
+  const serviceOf = (row: Row) => {
+    const service: Service = { ...totalsOf(row), steps: Array.from({ length }) };
+    if (!isExact) return service;
+    const [calls, errors, p95] = [row.step_calls, row.step_errors, row.step_p95_nanos].map(numbersOf);
+    for (const [at, start] of numbersOf(row.step_starts).entries()) {
+      addStep(service, start, { calls: calls[at], errors: errors[at], p95: p95[at] });
+    }
+    return service;
+  };
+  const all = rows.filter(({ time }) => !time).map(serviceOf);
   const byName = new Map(all.map((service) => [service.name, service]));
   for (const row of rows.filter(({ time }) => time)) {
-    const step = figuresOf(row);
+    const step = totalsOf(row);
     const service = byName.get(step.name);
-    const at = Math.round((Number(row.time) - plan.grid.from) / plan.stepMs) - 1;
-    if (service && at >= 0 && at < length) service.steps[at] = step;
+    if (service) addStep(service, Number(row.time) - stepMs, step);
   }
   return all.sort((a, b) => b.calls * b.p50 - a.calls * a.p50 || a.name.localeCompare(b.name));
 }

@@ -22,8 +22,6 @@ import type { Range } from "../time.ts";
 
 /** An attribute can have any cardinality. */
 export const GROUPS_MAX = 200;
-/** The totals and the steps of that many groups. */
-const ROWS_MAX = GROUPS_MAX * (POINTS + 10);
 /** With little traffic, charts use wider steps. Narrow ones would be mostly empty. */
 const REQUESTS_PER_POINT = 5;
 const POINTS_MIN = 15;
@@ -89,10 +87,8 @@ async function groupsWithLines(source: Source, scope: Scope, signal: AbortSignal
   const plan = scopedPlan(source, scope);
   // A service has few operations, but an attribute may have a value for each request.
   if (!plan.isExact || !ROLLUP_COLUMNS.has(scope.by)) return { groups: await groupsOf(source, scope, signal) };
-  const rows = await sql(`${statements(plan)[0]} ORDER BY time NULLS FIRST, calls DESC, 1 LIMIT ${ROWS_MAX}`, signal);
-  const totals = rows.filter(({ time }) => !time);
-  const lines = rows.length < ROWS_MAX ? servicesOf(plan, rows) : undefined;
-  return { groups: groupsIn(totals, source, plan, scope), lines };
+  const rows = await sql(`${statements(plan)[0]} ORDER BY calls DESC, 1 LIMIT ${GROUPS_MAX + 1}`, signal);
+  return { groups: groupsIn(rows, source, plan, scope), lines: servicesOf(plan, rows) };
 }
 
 export async function breakdownOf(source: Source, scope: Scope, signal: AbortSignal) {
