@@ -4,6 +4,8 @@ use skein_base::error::{Error, Result};
 use skein_spans::otlp::wire::{self, read_varint};
 
 /// Returns the error for bytes that are no rollup.
+#[cold]
+#[inline(never)]
 pub(crate) fn corrupt() -> Error {
     Error::data("a rollup is corrupt")
 }
@@ -37,7 +39,7 @@ pub(crate) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn number<T: TryFrom<u64>>(&mut self) -> Result<T> {
         let (number, length) = read_varint(self.0).map_err(|_| corrupt())?;
         self.0 = &self.0[length..];
