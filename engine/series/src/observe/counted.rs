@@ -74,6 +74,23 @@ impl Observer {
         if grown > 0 { self.partial.hold(grown) } else { Ok(()) }
     }
 
+    /// Adds numbers of spans, each with its interval, to the series at `place`. Errors: `Internal` unless
+    /// the cells are plain counts.
+    #[inline]
+    pub fn add_counts(
+        &mut self,
+        place: usize,
+        counts: impl Iterator<Item = (u32, u64)>,
+    ) -> Result<()> {
+        let Cells::Counts(cells) = self.partial.cells(place) else {
+            return Err(Error::internal("these series require more than counts"));
+        };
+        for (interval, count) in counts {
+            cells[interval as usize] += count;
+        }
+        Ok(())
+    }
+
     /// Returns the number that the function takes from `value`, or None if such a span does not count.
     pub fn number_of(&self, value: &Value) -> Option<Number> {
         let number = match *value.single() {

@@ -119,6 +119,16 @@ impl Row {
     }
 }
 
+/// The part of a [`Row`] that is stored with the counts, without the key and class of its run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SlotCount {
+    /// Its position among the slots of the chunk.
+    pub(super) slot: usize,
+    /// True if all spans start exactly at the end of the slot.
+    pub(super) is_at_end: bool,
+    pub(super) count: u64,
+}
+
 /// A span with the number of its key. A span without a duration has a negative one.
 pub(super) type Exemplar = (u32, ExampleSpan);
 
@@ -413,24 +423,18 @@ impl StoredChunk {
                 .chunk_by(|a, b| (a.key, a.class) == (b.key, b.class))
                 .try_for_each(|run| visit(run, &spreads));
         }
-        let (mut from, mut durations) = (Reader(&self.columns), Reader(&self.durations));
-        let [mut runs, mut slots, mut counts] =
-            [Reader(from.bytes()?), Reader(from.bytes()?), Reader(from.bytes()?)];
-        let (slot_seconds, seconds) = (TABLES[self.place.table].slot_seconds, &self.place.seconds);
-        let (mut key, mut run) = (0, Vec::new());
+        let slot_seconds = TABLES[self.place.table].slot_seconds;
+        let mut durations = Reader(&self.durations);
         let mut stored_spreads = self.place.has_spreads().then_some(Reader(&self.spreads));
-        while !runs.0.is_empty() {
-            key = self.next_key(key, &mut runs)?;
-            let [class] = runs.array()?;
-            let (mut second, shortest) = (seconds.start, shortest_of(class) as u64);
+        let mut run = Vec::new();
+        self.visit_counts(|key, class, counts| {
+            let shortest = shortest_of(class) as u64;
             run.clear();
             spreads.clear();
-            for _ in 0..runs.number::<usize>()? {
-                second = second.saturating_add(slot_seconds.saturating_mul(slots.number()?));
-                let mut row = Row { key, class, second, count: counts.number()?, ..Row::default() };
-                if row.count == 0 {
-                    (row.exact_offset, row.count) = (slot_seconds as u16, counts.number()?);
-                }
+            for &SlotCount { slot, is_at_end, count } in counts {
+                let second = self.place.seconds.start + slot as u64 * slot_seconds;
+                let exact_offset = if is_at_end { slot_seconds as u16 } else { 0 };
+                let mut row = Row { key, class, second, exact_offset, count, ..Row::default() };
                 if !self.durations.is_empty() {
                     read_durations(&mut durations, &mut row, shortest)?;
                 }
@@ -439,10 +443,46 @@ impl StoredChunk {
                 }
                 run.push(row);
             }
-            if run.is_empty() || second >= seconds.end {
+            visit(&run, &spreads)
+        })
+    }
+
+    /// Returns true if the rows come from the span table.
+    pub(super) fn is_projected(&self) -> bool {
+        self.projected.is_some()
+    }
+
+    /// Visits the key, the class and the counts of each run. No run is empty, and all slots begin within the
+    /// seconds of the chunk, which must not be [projected](Self::is_projected). Errors: `Data`, and those of
+    /// `visit`.
+    pub(super) fn visit_counts(
+        &self,
+        mut visit: impl FnMut(u32, u8, &[SlotCount]) -> Result<()>,
+    ) -> Result<()> {
+        let mut from = Reader(&self.columns);
+        let mut runs = Reader(from.bytes()?);
+        let mut slots = Reader(from.bytes()?);
+        let mut counts = Reader(from.bytes()?);
+        let seconds = self.place.seconds.end.saturating_sub(self.place.seconds.start);
+        let slot_count = seconds.div_ceil(TABLES[self.place.table].slot_seconds);
+        let mut key = 0;
+        let mut run = Vec::new();
+        while !runs.0.is_empty() {
+            key = self.next_key(key, &mut runs)?;
+            let [class] = runs.array()?;
+            let mut slot = 0_usize;
+            run.clear();
+            for _ in 0..runs.number::<usize>()? {
+                slot = slot.saturating_add(slots.number()?);
+                let first: u64 = counts.number()?;
+                let is_at_end = first == 0;
+                let count = if is_at_end { counts.number()? } else { first };
+                run.push(SlotCount { slot, is_at_end, count });
+            }
+            if run.is_empty() || slot as u64 >= slot_count {
                 return Err(corrupt());
             }
-            visit(&run, &spreads)?;
+            visit(key, class, &run)?;
         }
         Ok(())
     }
@@ -471,6 +511,7 @@ impl StoredChunk {
         Ok(())
     }
 
+    #[inline]
     fn next_key(&self, last: u32, from: &mut Reader<'_>) -> Result<u32> {
         let key = last.checked_add(from.number()?);
         key.filter(|&key| (key as usize) < self.keys.count()).ok_or_else(corrupt)

@@ -367,9 +367,13 @@ pub(super) struct Matches<'a> {
 
 impl Matches<'_> {
     /// Returns true if the spans with this key and class pass.
+    #[inline]
     pub(super) fn has(&self, key: u32, class: u8) -> Result<bool> {
-        Ok(self.keys[key as usize]
-            && self.span(key, longest_of(class)).passes(self.filter.by_duration.iter())?)
+        let passes = self.keys[key as usize];
+        if !passes || self.filter.by_duration.is_empty() {
+            return Ok(passes);
+        }
+        self.span(key, longest_of(class)).passes(self.filter.by_duration.iter())
     }
 
     pub(super) fn span(&self, key: u32, duration_nanos: Option<i64>) -> KeySpan<'_> {

@@ -17,7 +17,7 @@ use skein_traceql::{
 
 use super::{
     SECOND_NANOS,
-    chunk::{ChunkParts, StoredChunk},
+    chunk::{ChunkParts, SlotCount, StoredChunk},
     classes::{class_of, longest_of},
     cover::{Cover, Demand},
     filter::{DURATION_FIELD, EVENT_NAME_FIELD, Matches, OrScan, PARENT_FIELD, TableFilter},
@@ -175,29 +175,28 @@ impl TableQuery {
         chunk: &StoredChunk,
         observer: &mut Observer,
     ) -> Result<()> {
-        let (table, seconds) = (chunk.place.table, &chunk.place.seconds);
-        let intervals = observer.intervals();
-        let (slot_seconds, mut finder) = (TABLES[table].slot_seconds, intervals.finder());
-        let of_slot = |second: u64| {
-            let is_covered = cover.by_table[table].contains(second);
-            if is_covered { finder.find(second * SECOND_NANOS + 1) } else { None }
-        };
-        let slots: Vec<Option<u32>> =
-            seconds.clone().step_by(slot_seconds as usize).map(of_slot).collect();
-        let interval_of = |second: u64| -> Option<u32> {
-            // Rows from the span table have no range of slots.
-            if slots.is_empty() {
-                return intervals.finder().find(second * SECOND_NANOS + 1);
-            }
-            *slots.get((second.checked_sub(seconds.start)? / slot_seconds) as usize)?
-        };
+        let slots = SlotIntervals::of(cover, chunk, observer.intervals());
         let matches = self.filter.matches_in(chunk)?;
-        let mut places: Vec<Option<usize>> = vec![None; chunk.key_count()];
-        // Keys that differ only in the function's value are in the same series, and are often neighbours.
-        let mut last: Option<(u32, usize)> = None;
+        let mut places = Places::new(&self.by, &matches);
+        if self.cells == CellKind::Counts && self.value.is_none() && !chunk.is_projected() {
+            add_counts(chunk, &slots, &mut places, observer)?;
+        } else {
+            self.add_rows(chunk, &slots, &mut places, observer)?;
+        }
+        self.offer_exemplars(chunk, &slots, &places, observer)
+    }
+
+    fn add_rows(
+        &self,
+        chunk: &StoredChunk,
+        slots: &SlotIntervals,
+        places: &mut Places<'_>,
+        observer: &mut Observer,
+    ) -> Result<()> {
+        let matches = places.matches;
         chunk.visit_runs_with(self.filter.needs_spreads, |run, spreads| {
             let (key, class) = (run[0].key, run[0].class);
-            if !self.counts(&matches, key, class)? {
+            if !self.counts(matches, key, class)? {
                 return Ok(());
             }
             let (span, bucket) = (matches.span(key, None), longest_of(class).and_then(bucket_of));
@@ -206,13 +205,8 @@ impl TableQuery {
                 return Ok(());
             }
             for row in run {
-                let Some(interval) = interval_of(row.second) else { continue };
-                let place = match (places[key as usize], last) {
-                    (Some(place), _) => place,
-                    (_, Some((other, place))) if self.is_same_series(&matches, key, other) => place,
-                    _ => observer.place_of_fields(|it| span.get(it).unwrap_or(Value::Nil))?,
-                };
-                (places[key as usize], last) = (Some(place), Some((key, place)));
+                let Some(interval) = slots.of_second(row.second) else { continue };
+                let place = places.of_key(key, observer)?;
                 let (count, sum_nanos) = (row.count, row.sum_nanos);
                 let spans = CountedSpans { place, interval, bucket, count, sum_nanos };
                 if let Some(number) = number.flatten() {
@@ -230,13 +224,24 @@ impl TableQuery {
                 }
             }
             Ok(())
-        })?;
+        })
+    }
+
+    fn offer_exemplars(
+        &self,
+        chunk: &StoredChunk,
+        slots: &SlotIntervals,
+        places: &Places<'_>,
+        observer: &mut Observer,
+    ) -> Result<()> {
+        let matches = places.matches;
         chunk.visit_exemplars(|key, example| {
-            let (nanos, second) = (example.duration_nanos, second_of(example.start_unix_nano));
-            let (Some(place), Some(interval)) = (places[key as usize], interval_of(second)) else {
+            let Some(place) = places.by_key[key as usize] else { return Ok(()) };
+            let Some(interval) = slots.of_second(second_of(example.start_unix_nano)) else {
                 return Ok(());
             };
-            if !self.counts(&matches, key, class_of(nanos))? {
+            let nanos = example.duration_nanos;
+            if !self.counts(matches, key, class_of(nanos))? {
                 return Ok(());
             }
             let span = matches.span(key, (nanos >= 0).then_some(nanos));
@@ -257,14 +262,8 @@ impl TableQuery {
         })
     }
 
-    fn is_same_series(&self, matches: &Matches<'_>, key: u32, other: u32) -> bool {
-        self.by.iter().all(|field| {
-            let [own, other] = [key, other].map(|it| matches.span(it, None).get(field));
-            is_same_value(&own.unwrap_or(Value::Nil), &other.unwrap_or(Value::Nil))
-        })
-    }
-
     /// Returns true if the spans with this key and class match, and have a value for the function.
+    #[inline]
     fn counts(&self, matches: &Matches<'_>, key: u32, class: u8) -> Result<bool> {
         let has_value = match self.cells {
             _ if self.value.is_some() => true,
@@ -273,6 +272,99 @@ impl TableQuery {
             _ => longest_of(class).is_some(),
         };
         Ok(has_value && matches.has(key, class)?)
+    }
+}
+
+/// Adds the rows of an aggregated table to series that only count. A row costs little more than its
+/// two numbers.
+fn add_counts(
+    chunk: &StoredChunk,
+    slots: &SlotIntervals,
+    places: &mut Places<'_>,
+    observer: &mut Observer,
+) -> Result<()> {
+    let counted = |row: &SlotCount| slots.by_slot[row.slot].map(|interval| (interval, row.count));
+    chunk.visit_counts(|key, class, rows| {
+        if !places.matches.has(key, class)? || rows.iter().all(|row| counted(row).is_none()) {
+            return Ok(());
+        }
+        let place = places.of_key(key, observer)?;
+        observer.add_counts(place, rows.iter().filter_map(counted))
+    })
+}
+
+/// The intervals in which the rows of a chunk count.
+struct SlotIntervals {
+    intervals: Intervals,
+    first_second: u64,
+    slot_seconds: u32,
+    /// None for a slot that does not count. Rows from the span table have no range of slots.
+    by_slot: Vec<Option<u32>>,
+}
+
+impl SlotIntervals {
+    fn of(cover: &Cover, chunk: &StoredChunk, intervals: Intervals) -> Self {
+        let covered = &cover.by_table[chunk.place.table];
+        let slot_seconds = TABLES[chunk.place.table].slot_seconds;
+        let seconds = &chunk.place.seconds;
+        let mut finder = intervals.finder();
+        let of_slot = |second: u64| {
+            if covered.contains(second) { finder.find(second * SECOND_NANOS + 1) } else { None }
+        };
+        let by_slot = seconds.clone().step_by(slot_seconds as usize).map(of_slot).collect();
+        Self { intervals, first_second: seconds.start, slot_seconds: slot_seconds as u32, by_slot }
+    }
+
+    #[inline]
+    fn of_second(&self, second: u64) -> Option<u32> {
+        if self.by_slot.is_empty() {
+            return self.intervals.finder().find(second * SECOND_NANOS + 1);
+        }
+        // Many processors divide 32 bits several times faster than 64.
+        let offset = u32::try_from(second.checked_sub(self.first_second)?).ok()?;
+        *self.by_slot.get((offset / self.slot_seconds) as usize)?
+    }
+}
+
+/// The positions of the series of a chunk's keys.
+struct Places<'a> {
+    by: &'a [FieldRef],
+    matches: &'a Matches<'a>,
+    /// None for a key of which no row has counted.
+    by_key: Vec<Option<usize>>,
+    /// The latest key that got a position, and that position.
+    last: Option<(u32, usize)>,
+}
+
+impl<'a> Places<'a> {
+    fn new(by: &'a [FieldRef], matches: &'a Matches<'a>) -> Self {
+        Self { by, matches, by_key: vec![None; matches.keys.len()], last: None }
+    }
+
+    /// Creates the series if necessary. Errors: `Exhausted`.
+    #[inline]
+    fn of_key(&mut self, key: u32, observer: &mut Observer) -> Result<usize> {
+        match self.by_key[key as usize] {
+            Some(place) => Ok(place),
+            None => self.of_new_key(key, observer),
+        }
+    }
+
+    fn of_new_key(&mut self, key: u32, observer: &mut Observer) -> Result<usize> {
+        let matches = self.matches;
+        let value_of =
+            |key: u32, field: &FieldRef| matches.span(key, None).get(field).unwrap_or(Value::Nil);
+        let is_same_series = |other: u32| {
+            self.by.iter().all(|it| is_same_value(&value_of(key, it), &value_of(other, it)))
+        };
+        // Keys that differ only in the function's value are in the same series, and are often neighbours.
+        let place = match self.last {
+            Some((other, place)) if is_same_series(other) => place,
+            _ => observer.place_of_fields(|it| value_of(key, it))?,
+        };
+        self.by_key[key as usize] = Some(place);
+        self.last = Some((key, place));
+        Ok(place)
     }
 }
 

@@ -11,9 +11,9 @@ use skein_traceql::{AttributeScope, CompareOp, FieldRef};
 
 use super::{
     accumulator::Accumulator,
-    chunk::{Chunk, Label, Row},
+    chunk::{Chunk, Label, Row, SlotCount},
     classes::{class_of, is_threshold, longest_of, shortest_of},
-    layout::{NAME, OPERATION_KEYS, SERVICE, SERVICE_KEYS, TABLES},
+    layout::{COUNTS_TABLE, NAME, OPERATION_KEYS, SERVICE, SERVICE_KEYS, TABLES},
     *,
 };
 
@@ -100,6 +100,39 @@ fn only_the_service_above_its_budget_loses_a_dimension() {
             (all.iter().min(), all.iter().max())
         );
     }
+}
+
+#[test]
+fn counts_are_read_by_slot_and_a_slot_after_the_chunk_is_corrupt() {
+    let row = |key, second, exact_offset, count| Row {
+        key,
+        second,
+        exact_offset,
+        count,
+        ..Row::default()
+    };
+    let rows = vec![row(0, 600, 0, 3), row(0, 659, 1, 200), row(1, 607, 0, 1)];
+    let chunk = Chunk { keys: vec![Vec::new(); 2], rows, ..Chunk::default() };
+    let read = |end: u64| {
+        let place = TableChunk {
+            table: COUNTS_TABLE,
+            seconds: 600..end,
+            rows: 3,
+            plain_bytes: [0; 4],
+            parts: Default::default(),
+        };
+        let stored = StoredChunk::new(place, chunk.encode(600, TABLES[COUNTS_TABLE])).unwrap();
+        let mut found = Vec::new();
+        let result = stored.visit_counts(|key, _, counts| {
+            found.push((key, counts.to_vec()));
+            Ok(())
+        });
+        result.ok().map(|()| found)
+    };
+    let at = |slot, is_at_end, count| SlotCount { slot, is_at_end, count };
+    let expected = vec![(0, vec![at(0, false, 3), at(59, true, 200)]), (1, vec![at(7, false, 1)])];
+    assert_eq!(read(660), Some(expected));
+    assert_eq!(read(659), None);
 }
 
 #[test]
