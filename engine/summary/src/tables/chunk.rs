@@ -274,6 +274,16 @@ pub(super) struct ProjectedRows {
     pub(super) exemplars: Vec<Exemplar>,
 }
 
+/// Reads the labels of a chunk, each as its dimension and its stored value. Errors: `Data`.
+fn read_labels<'a>(from: &mut Reader<'a>) -> Result<Vec<(&'a str, &'a [u8])>> {
+    let count: usize = from.number()?;
+    let mut labels = Vec::with_capacity(count.min(from.0.len() / 2));
+    for _ in 0..count {
+        labels.push((from.text()?, from.bytes()?));
+    }
+    Ok(labels)
+}
+
 /// The keys of a fetched chunk, one after another. An operation table has tens of thousands.
 #[derive(Debug, Default)]
 struct StoredKeys {
@@ -316,9 +326,10 @@ impl StoredKeys {
 #[derive(Debug)]
 pub struct StoredChunk {
     pub(super) place: TableChunk,
-    labels: Vec<Label>,
+    /// The first part: the labels, the keys, and from `columns_offset` on the columns of the counts.
+    head: Vec<u8>,
+    columns_offset: usize,
     keys: StoredKeys,
-    columns: Vec<u8>,
     /// Empty if they were not fetched.
     durations: Vec<u8>,
     exemplars: Vec<u8>,
@@ -332,16 +343,14 @@ impl StoredChunk {
     pub(super) fn new(place: TableChunk, parts: [Vec<u8>; 4]) -> Result<Self> {
         let [head, durations, exemplars, spreads] = parts;
         let mut from = Reader(&head);
-        let mut labels = Vec::new();
-        for _ in 0..from.number::<usize>()? {
-            labels.push(Label { dimension: from.text()?.into(), value: from.bytes()?.into() });
-        }
-        let keys = StoredKeys::read(&mut from, labels.len())?;
+        let label_count = read_labels(&mut from)?.len();
+        let keys = StoredKeys::read(&mut from, label_count)?;
+        let columns_offset = head.len() - from.0.len();
         Ok(Self {
             place,
-            labels,
+            head,
+            columns_offset,
             keys,
-            columns: from.0.to_vec(),
             durations,
             exemplars,
             spreads,
@@ -351,21 +360,23 @@ impl StoredChunk {
 
     /// Returns a chunk for [`Cover::of_projected`](super::Cover::of_projected).
     pub(super) fn projected(rows: ProjectedRows) -> Self {
-        let (plain_bytes, parts, labels, keys, [columns, durations, exemplars, spreads]): (
-            _,
-            _,
-            _,
-            _,
-            [Vec<u8>; 4],
-        ) = Default::default();
         let place = TableChunk {
             table: COUNTS_TABLE,
             seconds: 0..0,
             rows: rows.rows.len() as u64,
-            plain_bytes,
-            parts,
+            plain_bytes: Default::default(),
+            parts: Default::default(),
         };
-        Self { place, labels, keys, columns, durations, exemplars, spreads, projected: Some(rows) }
+        Self {
+            place,
+            head: Vec::new(),
+            columns_offset: 0,
+            keys: StoredKeys::default(),
+            durations: Vec::new(),
+            exemplars: Vec::new(),
+            spreads: Vec::new(),
+            projected: Some(rows),
+        }
     }
 
     /// Estimates the memory of rows from the span table.
@@ -394,9 +405,11 @@ impl StoredChunk {
                 Error::internal(format!("{dimension} was not read from the span table"))
             });
         }
-        let own =
-            |it: &Label| if &*it.dimension == dimension { value_of(&it.value) } else { Ok(None) };
-        let values = self.labels.iter().map(own).collect::<Result<Vec<Option<Value>>>>()?;
+        let own = |(name, value): (&str, &[u8])| {
+            if name == dimension { value_of(value) } else { Ok(None) }
+        };
+        let labels = read_labels(&mut Reader(&self.head))?;
+        let values = labels.into_iter().map(own).collect::<Result<Vec<Option<Value>>>>()?;
         let of_key = |key: &[u32]| {
             key.iter().find_map(|&label| values[label as usize].clone()).unwrap_or(Value::Nil)
         };
@@ -459,7 +472,7 @@ impl StoredChunk {
         &self,
         mut visit: impl FnMut(u32, u8, &[SlotCount]) -> Result<()>,
     ) -> Result<()> {
-        let mut from = Reader(&self.columns);
+        let mut from = Reader(&self.head[self.columns_offset..]);
         let mut runs = Reader(from.bytes()?);
         let mut slots = Reader(from.bytes()?);
         let mut counts = Reader(from.bytes()?);
@@ -535,6 +548,10 @@ impl StoredChunk {
             Ok(())
         })?;
         let keys = self.keys.iter().map(<[u32]>::to_vec).collect();
-        Ok(Chunk { labels: self.labels, keys, rows, spreads, exemplars })
+        let labels = read_labels(&mut Reader(&self.head))?
+            .into_iter()
+            .map(|(dimension, value)| Label { dimension: dimension.into(), value: value.into() })
+            .collect();
+        Ok(Chunk { labels, keys, rows, spreads, exemplars })
     }
 }
