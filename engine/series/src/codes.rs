@@ -33,6 +33,8 @@ pub(super) enum Key {
     Int(i64),
     Float(u64),
     Text(std::sync::Arc<str>),
+    Kind(u8),
+    Status(u8),
     Other(String),
 }
 
@@ -45,6 +47,8 @@ impl Key {
             Value::Int(value) => Self::Int(*value),
             Value::Float(value) => Self::Float(value.to_bits()),
             Value::String(text) => Self::Text(text.clone()),
+            Value::Kind(kind) => Self::Kind(*kind as u8),
+            Value::Status(status) => Self::Status(*status as u8),
             other => Self::Other(format!("{other:?}")),
         }
     }

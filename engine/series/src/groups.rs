@@ -67,35 +67,43 @@ impl Groups {
         }
         Ok(Self { rows, count: values.len() / by.len(), values })
     }
+
+    /// Returns the values of group number `group`, one per field.
+    pub(super) fn values_of(&self, group: u32) -> &[Value] {
+        let width = self.values.len() / self.count;
+        &self.values[group as usize * width..][..width]
+    }
 }
 
 /// The positions of series in a [`Partial`] by the values of their groups. Small row groups have
 /// nearly the same groups. Building the labels for each again would cost more than counting their
-/// spans.
+/// spans. Likewise, many keys of a rollup table are in the same series.
 #[derive(Debug, Default)]
 pub(super) struct KnownSeries {
     places: HashMap<SmallVec<Key, 2>, usize>,
     bytes: usize,
+    /// The fields of `by` as text, which is slow to format. Filled for the first series.
+    names: Vec<String>,
 }
 
 impl KnownSeries {
-    /// Returns the position of the series of group number `group` in `partial`. Creates the series
+    /// Returns the position of the series with these `values` of `by` in `partial`. Creates the series
     /// if necessary. `partial` must be the same in each call, and its series must not have moved.
     /// Errors: `Exhausted` if there is no memory for more series.
     pub(super) fn place(
         &mut self,
         partial: &mut Partial,
         function: &MetricsFunction,
-        groups: &Groups,
-        group: u32,
+        values: &[Value],
     ) -> Result<usize> {
-        let width = function.by().len();
-        let values = &groups.values[group as usize * width..][..width];
         let key: SmallVec<Key, 2> = values.iter().map(Key::of).collect();
         if let Some(&place) = self.places.get(&key) {
             return Ok(place);
         }
-        let place = partial.place(labels_of(function, values))?;
+        if self.names.is_empty() {
+            self.names = function.by().iter().map(FieldRef::to_string).collect();
+        }
+        let place = partial.place(labels_of(function, &self.names, values))?;
         let bytes = size_of_val(&key) + key.iter().map(Key::memory_bytes).sum::<usize>();
         if self.bytes + bytes <= KNOWN_BYTES_MAX {
             self.bytes += bytes;
@@ -119,15 +127,14 @@ fn grouping_vector(frame: &Frame, chosen: &Chosen, field: &FieldRef) -> Result<V
 
 /// Returns the labels of a group without missing values. If all are missing, the first label stays,
 /// without a value. Without `by`, the only label is the name of the function.
-pub(super) fn labels_of(function: &MetricsFunction, values: &[Value]) -> Labels {
-    let by = function.by();
-    let present = by.iter().zip(values).filter(|(_, value)| **value != Value::Nil);
-    let present: Labels =
-        present.map(|(field, value)| key_value(&field.to_string(), value)).collect();
-    match by.first() {
+/// `names` are the fields of `by` as text.
+fn labels_of(function: &MetricsFunction, names: &[String], values: &[Value]) -> Labels {
+    let present = names.iter().zip(values).filter(|(_, value)| **value != Value::Nil);
+    let present: Labels = present.map(|(name, value)| key_value(name, value)).collect();
+    match names.first() {
         None => vec![key_value("__name__", &Value::from(function.name()))],
         Some(first) if present.is_empty() => {
-            vec![KeyValue { key: first.to_string(), ..KeyValue::default() }]
+            vec![KeyValue { key: first.clone(), ..KeyValue::default() }]
         }
         Some(_) => present,
     }

@@ -574,7 +574,8 @@ impl Observer {
 
     #[cold]
     fn first_place(&mut self, places: &mut Places<'_>, group: u32) -> Result<usize> {
-        let place = self.known.place(&mut self.partial, &self.function, places.groups, group)?;
+        let values = places.groups.values_of(group);
+        let place = self.known.place(&mut self.partial, &self.function, values)?;
         Ok(*places.known[group as usize].insert(place))
     }
 }

@@ -337,7 +337,7 @@ impl Partial {
 
     /// Reserves `bytes`, and the memory by which sparse lists have grown. Errors: `Exhausted`.
     #[inline]
-    fn reserve_growth(&mut self, bytes: usize) -> Result<()> {
+    pub(crate) fn reserve_growth(&mut self, bytes: usize) -> Result<()> {
         self.note_growth();
         let bytes = bytes + std::mem::take(&mut self.unreserved);
         hold_in_advance(&self.memory, &mut self.spare, bytes, self.series.len())

@@ -31,8 +31,8 @@ use super::{
 const LABEL_BYTES_MAX: usize = 2048;
 
 /// Returns a label that an exemplar has besides those of its series.
-pub(crate) fn exemplar_label(field: &FieldRef, value: &Value) -> KeyValue {
-    key_value(&field.to_string(), &truncated(value))
+pub(crate) fn exemplar_label(name: &str, value: &Value) -> KeyValue {
+    key_value(name, &truncated(value))
 }
 
 fn truncated(value: &Value) -> Value {
@@ -53,7 +53,9 @@ pub struct Picker {
     stretches: Stretches,
     /// The fields that become labels of exemplars, besides the labels of their series.
     fields: Vec<FieldRef>,
-    /// For each of these, its value if the pipeline allows only one. Then it need not be read.
+    /// Their names, which are slow to format.
+    names: Vec<String>,
+    /// For each field, its value if the pipeline allows only one. Then it need not be read.
     fixed: Vec<Option<Value>>,
     /// The buckets of the function, if it has any. Values without a bucket do not count.
     bucketing: Option<Bucketing>,
@@ -78,6 +80,7 @@ impl Picker {
         Self {
             stretches: Stretches::of(intervals, detail.exemplars),
             fixed: fields.iter().map(|field| fixed_by(pipeline, field)).collect(),
+            names: fields.iter().map(FieldRef::to_string).collect(),
             fields,
             bucketing: Bucketing::of(function, detail),
         }
@@ -88,6 +91,7 @@ impl Picker {
         Self {
             stretches: self.stretches.in_intervals(intervals),
             fields: self.fields.clone(),
+            names: self.names.clone(),
             fixed: self.fixed.clone(),
             bucketing: self.bucketing,
         }
@@ -98,9 +102,10 @@ impl Picker {
         &self.stretches
     }
 
-    /// Returns the fields that become labels of exemplars, besides the labels of their series.
-    pub fn fields(&self) -> &[FieldRef] {
-        &self.fields
+    /// Returns the fields that become labels of exemplars, besides the labels of their series. Each comes
+    /// with its name.
+    pub fn fields(&self) -> impl Iterator<Item = (&FieldRef, &String)> {
+        self.fields.iter().zip(&self.names)
     }
 
     /// Adds the columns that [`Picker::pick`] reads besides those of the function.
@@ -262,7 +267,7 @@ fn fixed_by(pipeline: &Pipeline, field: &FieldRef) -> Option<Value> {
 
 /// Builds the labels that exemplars have besides those of their series.
 struct OwnLabels<'a> {
-    fields: &'a [FieldRef],
+    names: &'a [String],
     /// The values of each field.
     vectors: Vec<Vector>,
     /// The values and labels of the previous exemplar. Mostly the next exemplar has the same
@@ -278,7 +283,11 @@ impl<'a> OwnLabels<'a> {
         };
         let fields = &picker.fields;
         let vectors = fields.iter().zip(&picker.fixed).map(vector).collect::<Result<_>>()?;
-        Ok(Self { fields, vectors, last: (vec![Value::Nil; fields.len()], Arc::from([])) })
+        Ok(Self {
+            names: &picker.names,
+            vectors,
+            last: (vec![Value::Nil; fields.len()], Arc::from([])),
+        })
     }
 
     fn of_span(&mut self, at: usize) -> Arc<[KeyValue]> {
@@ -291,8 +300,8 @@ impl<'a> OwnLabels<'a> {
         }
         if differs {
             let present =
-                self.fields.iter().zip(&*values).filter(|(_, value)| **value != Value::Nil);
-            *labels = present.map(|(field, value)| exemplar_label(field, value)).collect();
+                self.names.iter().zip(&*values).filter(|(_, value)| **value != Value::Nil);
+            *labels = present.map(|(name, value)| exemplar_label(name, value)).collect();
         }
         labels.clone()
     }

@@ -3,12 +3,12 @@
 use skein_base::error::{Error, Result};
 use skein_spans::{TraceId, value::Value};
 use skein_traceql::FieldRef;
+use smallvec::SmallVec;
 
 use super::Observer;
 use crate::{
     cells::{Cells, Extremes},
     exemplars::{Candidate, class_of, hash_in, hash_of_start},
-    groups::labels_of,
     numbers::{Bucketing, Number},
     pick::exemplar_label,
     slots::PARITIES,
@@ -47,8 +47,10 @@ impl Observer {
             Value::Array(_) => Value::Nil,
             value => value.clone(),
         };
-        let values: Vec<Value> = self.function.by().iter().map(grouped).collect();
-        self.partial.place(labels_of(&self.function, &values))
+        let values: SmallVec<Value, 2> = self.function.by().iter().map(grouped).collect();
+        // A known series is found without a reservation, but sparse cells may have grown.
+        self.partial.reserve_growth(0)?;
+        self.known.place(&mut self.partial, &self.function, &values)
     }
 
     /// Adds `spans` to their cell. Errors: `Exhausted`, and `Internal` for cells with weights or
@@ -180,9 +182,9 @@ impl Observer {
         let hash = hash_in(trace, stretch, class);
         self.partial.offer((spans.place as u32, stretch, class), hash, || {
             let value_of = fields()?;
-            let label = |field: &FieldRef| match value_of(field).single() {
+            let label = |(field, name): (&FieldRef, &String)| match value_of(field).single() {
                 Value::Nil => None,
-                value => Some(exemplar_label(field, value)),
+                value => Some(exemplar_label(name, value)),
             };
             Ok(Candidate {
                 hash,
@@ -190,7 +192,7 @@ impl Observer {
                 trace: span.trace,
                 start_unix_nano: span.start_unix_nano,
                 value,
-                labels: picker.fields().iter().filter_map(label).collect(),
+                labels: picker.fields().filter_map(label).collect(),
             })
         })
     }
