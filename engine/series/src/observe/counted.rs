@@ -159,6 +159,14 @@ impl Observer {
         }
     }
 
+    /// Returns false if the answer cannot show an exemplar of the series at `place` from `interval`. With
+    /// many series, that rules out most spans.
+    #[inline]
+    pub fn wants_example(&mut self, place: usize, interval: u32) -> bool {
+        let Some(picker) = &self.picker else { return false };
+        self.partial.wants_exemplar(place, picker.stretches().of_interval(interval))
+    }
+
     /// Offers one of `spans` to the slot that it has in a scan. `fields` runs only if the span wins
     /// the slot, and returns a function from fields to the span's values. Errors: `Exhausted`, and
     /// those of `fields`. `number` is the value that the function takes, unless that is the duration.

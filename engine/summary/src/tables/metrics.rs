@@ -241,7 +241,9 @@ impl TableQuery {
                 return Ok(());
             };
             let nanos = example.duration_nanos;
-            if !self.counts(matches, key, class_of(nanos))? {
+            if !observer.wants_example(place, interval)
+                || !self.counts(matches, key, class_of(nanos))?
+            {
                 return Ok(());
             }
             let span = matches.span(key, (nanos >= 0).then_some(nanos));

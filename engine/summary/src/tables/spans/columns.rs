@@ -14,7 +14,7 @@ use twox_hash::XxHash64;
 use super::{
     CLASSES, EXEMPLARS, POSITIONS, SECONDS,
     builder::PAGE_ROWS_MAX,
-    cursors::{Positions, Seconds},
+    cursors::{Positions, Seconds, skip_numbers},
     durations::Durations,
     page::{ServiceHeader, StoredShape},
 };
@@ -99,9 +99,14 @@ impl ServiceColumns {
         let (mut from, mut row, mut all) = (self.reader(EXEMPLARS)?, 0_usize, Vec::new());
         while !from.0.is_empty() {
             row = row.saturating_add(from.number()?);
-            let (trace, nanos) = (TraceId(from.array()?), from.number::<u64>()?);
-            let (since_trace_start, duration_nanos) = (from.signed()?, from.signed()?);
-            let Some((label, second)) = choose(row)? else { continue };
+            let trace = TraceId(from.array()?);
+            let Some((label, second)) = choose(row)? else {
+                skip_numbers(&mut from, 3)?;
+                continue;
+            };
+            let nanos: u64 = from.number()?;
+            let since_trace_start = from.signed()?;
+            let duration_nanos = from.signed()?;
             let start_unix_nano = (second >> 1).wrapping_mul(SECOND_NANOS).wrapping_add(nanos);
             let trace_start_unix_nano = (start_unix_nano as i64).wrapping_sub(since_trace_start);
             all.push((
