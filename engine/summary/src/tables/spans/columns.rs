@@ -70,10 +70,10 @@ impl ServiceColumns {
 
     pub(super) fn memory_bytes(&self) -> usize {
         let columns = self.columns.iter().map(|it| size_of_val(it) + it.0.len() + it.1.len());
-        let shapes = self
-            .shapes
-            .iter()
-            .map(|it| size_of_val(it) + it.1.capacity() * size_of::<(usize, u32)>());
+        let shapes = self.shapes.iter().map(|it| {
+            let spilled = if it.1.spilled() { it.1.capacity() } else { 0 };
+            size_of_val(it) + spilled * size_of::<(usize, u32)>()
+        });
         size_of::<Self>() + size_of_val(&*self.shape_rows) + columns.chain(shapes).sum::<usize>()
     }
 

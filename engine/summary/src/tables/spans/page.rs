@@ -10,6 +10,7 @@ use std::{
 
 use skein_base::error::Result;
 use skein_catalog::segment::Section;
+use smallvec::SmallVec;
 
 use super::{
     CLASSES, EXEMPLARS, PLAIN, POSITIONS, RESOURCES, SECONDS,
@@ -210,7 +211,8 @@ pub(super) struct ColumnPlace<'a> {
 }
 
 /// The number of rows of a shape, and its ascending columns, each with its constant code or [`VARYING`].
-pub(super) type StoredShape = (usize, Vec<(usize, u32)>);
+/// A page has thousands of shapes, and a query few columns, so these need no allocation.
+pub(super) type StoredShape = (usize, SmallVec<(usize, u32), 3>);
 
 /// A service in the header of a page.
 pub(super) struct ServiceHeader<'a> {
@@ -225,9 +227,10 @@ impl ServiceHeader<'_> {
     pub(super) fn shapes(&self, numbers: &[Option<usize>]) -> Result<(Vec<StoredShape>, Vec<u32>)> {
         let is_in_shapes = |at: &usize| numbers[*at].is_some() && !is_fixed(self.columns[*at].name);
         let end = (0..numbers.len()).rfind(is_in_shapes).map_or(0, |last| last + 1);
-        let (mut from, mut shapes, mut sizes) =
-            (Reader(self.shapes), Vec::<StoredShape>::new(), Vec::new());
-        let mut columns = Vec::new();
+        let mut from = Reader(self.shapes);
+        let mut shapes = Vec::<StoredShape>::new();
+        let mut sizes = Vec::new();
+        let mut columns = Vec::<(usize, u32)>::new();
         while !from.0.is_empty() {
             let (rows, mut left, mut column) = (from.number::<u32>()?, from.number::<u32>()?, 0);
             columns.clear();
@@ -247,8 +250,8 @@ impl ServiceHeader<'_> {
             }
             skip_numbers(&mut from, 2 * left as usize)?;
             match shapes.last_mut() {
-                Some(last) if last.1 == columns => last.0 += rows as usize,
-                _ => shapes.push((rows as usize, columns.clone())),
+                Some(last) if last.1.iter().eq(&columns) => last.0 += rows as usize,
+                _ => shapes.push((rows as usize, SmallVec::from(columns.as_slice()))),
             }
             sizes.push(rows);
         }
@@ -275,8 +278,9 @@ impl<'a> PageHeader<'a> {
             .collect::<Result<Vec<(&str, usize)>>>()?;
         let (mut ends, mut services) = (vec![0_usize; parts.len()], Vec::new());
         while !from.0.is_empty() {
-            let mut columns = Vec::new();
-            for _ in 0..from.number::<usize>()? {
+            let count: usize = from.number()?;
+            let mut columns = Vec::with_capacity(count.min(names.len()));
+            for _ in 0..count {
                 let &(name, part) = names.get(from.number::<usize>()?).ok_or_else(corrupt)?;
                 let end = ends.get_mut(part).ok_or_else(corrupt)?;
                 let bytes = *end..end.saturating_add(from.number()?);
