@@ -15,7 +15,7 @@ use super::{
     keys::KeyTree,
     selection::ChosenService,
     totals::{NOT_COUNTED, Totals},
-    wanted::RowTester,
+    wanted::{RowTester, keep_starting_in},
 };
 use crate::tables::{
     StoredChunk,
@@ -96,21 +96,11 @@ impl<'a> Projection<'a> {
         let mut seconds = Seconds::new(service.reader(SECONDS)?);
         read_runs(runs, &mut self.starts, |first, out| seconds.read(first, out))?;
         match &self.counted {
-            Counted::StartingIn(wanted) => {
-                for start in &mut self.starts {
-                    if !wanted.contains(*start >> 1) {
-                        *start = NOT_COUNTED;
-                    }
-                }
-            }
+            Counted::StartingIn(wanted) => keep_starting_in(wanted, &mut self.starts),
             Counted::ByPosition(tester) => {
                 let mut positions = Positions::new(service.reader(POSITIONS)?, &service.shape_rows);
                 read_runs(runs, &mut self.positions, |first, out| positions.read(first, out))?;
-                for (start, &position) in self.starts.iter_mut().zip(&self.positions) {
-                    if !tester.has(position, *start >> 1) {
-                        *start = NOT_COUNTED;
-                    }
-                }
+                tester.keep_wanted(&self.positions, &mut self.starts);
             }
         }
         Ok(())

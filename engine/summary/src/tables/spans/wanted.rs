@@ -3,13 +3,14 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
+    hint::select_unpredictable,
     ops::Range,
     sync::Arc,
 };
 
 use skein_catalog::ranges::Ranges;
 
-use super::BatchGroup;
+use super::{BatchGroup, totals::NOT_COUNTED};
 
 /// Rows of a batch that a query counts.
 #[derive(Debug, Clone, Default)]
@@ -119,12 +120,42 @@ pub(super) struct RowTester<'a> {
     bits: Option<(Vec<u64>, &'a Ranges)>,
 }
 
+/// Replaces those of `starts` that are not in `seconds` with [`NOT_COUNTED`]. They are entries of
+/// `Seconds::read`.
+pub(super) fn keep_starting_in(seconds: &Ranges, starts: &mut [u64]) {
+    match seconds.ranges() {
+        // The usual case needs no search for each span.
+        [only] => keep_where(starts, |second| only.contains(&second)),
+        _ => keep_where(starts, |second| seconds.contains(second)),
+    }
+}
+
+#[inline]
+fn keep_where(starts: &mut [u64], is_wanted: impl Fn(u64) -> bool) {
+    for start in starts {
+        if !is_wanted(*start >> 1) {
+            *start = NOT_COUNTED;
+        }
+    }
+}
+
 impl RowTester<'_> {
-    #[inline]
-    pub(super) fn has(&self, position: u64, second: u64) -> bool {
-        let Some((words, seconds)) = &self.bits else { return self.search(position, second) };
-        words.get(position as usize / 64).is_some_and(|word| (word >> (position % 64)) & 1 == 1)
-            && seconds.contains(second)
+    /// Works like [`keep_starting_in`] for the wanted rows. `positions` has the position of each row.
+    pub(super) fn keep_wanted(&self, positions: &[u64], starts: &mut [u64]) {
+        let Some((words, seconds)) = &self.bits else {
+            for (start, &position) in starts.iter_mut().zip(positions) {
+                if !self.search(position, *start >> 1) {
+                    *start = NOT_COUNTED;
+                }
+            }
+            return;
+        };
+        keep_starting_in(seconds, starts);
+        for (start, &position) in starts.iter_mut().zip(positions) {
+            let word = words.get(position as usize / 64).copied().unwrap_or(0);
+            // Hidden rows are scattered, so a branch would often be mispredicted.
+            *start = select_unpredictable((word >> (position % 64)) & 1 == 1, *start, NOT_COUNTED);
+        }
     }
 
     fn search(&self, position: u64, second: u64) -> bool {
@@ -157,9 +188,26 @@ mod tests {
             wanted.add(&group, &hidden, &seconds);
         }
         for tester in [0, 1_000].map(|tests| wanted.tester(tests)) {
-            let rows = Ranges::of((0..600).filter(|&it| tester.has(it, 7)).map(|it| it + 95));
+            let has = |position: u64, second: u64| {
+                let mut starts = [2 * second + 1];
+                tester.keep_wanted(&[position], &mut starts);
+                starts == [2 * second + 1]
+            };
+            let rows = Ranges::of((0..600).filter(|&it| has(it, 7)).map(|it| it + 95));
             assert_eq!(rows.ranges(), [103..150, 290..299, 410..500]);
-            assert!(!tester.has(10, 8));
+            assert!(!has(10, 8));
         }
+    }
+
+    #[test]
+    fn starts_outside_one_or_several_ranges_do_not_count() {
+        let kept = |seconds: &[u64]| {
+            let mut starts = [13, 14, 15, 16, 18, NOT_COUNTED];
+            keep_starting_in(&Ranges::of(seconds.iter().copied()), &mut starts);
+            Vec::from_iter(starts.into_iter().filter(|&it| it != NOT_COUNTED))
+        };
+        assert_eq!(kept(&[7]), [14, 15]);
+        assert_eq!(kept(&[7, 9]), [14, 15, 18]);
+        assert!(kept(&[]).is_empty());
     }
 }
