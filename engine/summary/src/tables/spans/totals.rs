@@ -40,7 +40,7 @@ pub(super) struct Totals {
     slots: Slots,
     rows: Vec<Row>,
     /// Positions in `rows`, by [`recent_entry`].
-    recent: Vec<u32>,
+    recent: Box<[u32; RECENT_ROWS]>,
     spreads: Option<ListedSpreadsBuilder>,
     /// True if all spans with a duration get class 0. A quantile takes its values from the spreads, so it
     /// needs classes only for a condition on the duration.
@@ -53,7 +53,7 @@ impl Totals {
         Self {
             slots: Slots::new(query.slot_seconds),
             rows: Vec::new(),
-            recent: vec![0; RECENT_ROWS],
+            recent: Box::new([0; RECENT_ROWS]),
             spreads: query.parts.spreads.then(|| ListedSpreadsBuilder::with_capacity(spans)),
             merges_classes: query.parts.spreads && !query.filter.tests_duration(),
         }
@@ -62,6 +62,22 @@ impl Totals {
     /// Adds spans that share a key. `starts` has the entries of `Seconds::read`, or [`NOT_COUNTED`].
     /// `classes` and `durations` are empty if the query does not need them.
     pub(super) fn add(&mut self, key: u32, starts: &[u64], classes: &[u8], durations: &[u64]) {
+        if classes.is_empty() && durations.is_empty() && self.spreads.is_none() {
+            self.add_spans::<true>(key, starts, &[], &[]);
+        } else {
+            self.add_spans::<false>(key, starts, classes, durations);
+        }
+    }
+
+    /// With `ONLY_COUNTS`, the loop is compiled without the work for classes, durations and spreads.
+    #[inline(always)]
+    fn add_spans<const ONLY_COUNTS: bool>(
+        &mut self,
+        key: u32,
+        starts: &[u64],
+        classes: &[u8],
+        durations: &[u64],
+    ) {
         let slots = self.slots;
         for (at, &start) in starts.iter().enumerate() {
             if start == NOT_COUNTED {
@@ -91,14 +107,18 @@ impl Totals {
                     if (row.key, row.class, row.second, row.exact_offset)
                         == (key, class, second, exact_offset) =>
                 {
-                    row.add(&span)
+                    if ONLY_COUNTS {
+                        row.count += 1
+                    } else {
+                        row.add(&span)
+                    }
                 }
                 _ => {
                     *recent = self.rows.len() as u32;
                     self.rows.push(span);
                 }
             }
-            if let Some(spreads) = &mut self.spreads {
+            if !ONLY_COUNTS && let Some(spreads) = &mut self.spreads {
                 spreads.add(*recent, nanos);
             }
         }
