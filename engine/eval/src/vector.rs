@@ -100,12 +100,33 @@ pub(crate) fn bits_at(positions: impl Iterator<Item = usize>, length: usize) -> 
 fn bits(array: &dyn Array, test: impl FnMut(usize) -> bool) -> BooleanBuffer {
     match array.nulls() {
         None => BooleanBuffer::collect_bool(array.len(), test),
-        // Testing a null too is faster than skipping it, unless most rows are null.
-        Some(nulls) if nulls.null_count() < array.len() / 4 * 3 => {
+        Some(nulls) if !is_mostly_null(array) => {
             &BooleanBuffer::collect_bool(array.len(), test) & nulls.inner()
         }
         Some(_) => valid_bits(array, test),
     }
+}
+
+/// Works like [`bits`] for a test of integers. A loop over 64 of them needs no bounds checks.
+fn int_bits(array: &Int64Array, test: impl Fn(i64) -> bool) -> BooleanBuffer {
+    let values: &[i64] = array.values();
+    if is_mostly_null(array) {
+        return valid_bits(array, |row| test(values[row]));
+    }
+    let word_of = |chunk: &[i64]| {
+        chunk.iter().rfold(0_u64, |word, &value| (word << 1) | u64::from(test(value)))
+    };
+    let words: Vec<u64> = values.chunks(64).map(word_of).collect();
+    let all = BooleanBuffer::new(Buffer::from_vec(words), 0, values.len());
+    match array.nulls() {
+        Some(nulls) => &all & nulls.inner(),
+        None => all,
+    }
+}
+
+/// Testing a null too is faster than skipping it, unless this returns true.
+fn is_mostly_null(array: &dyn Array) -> bool {
+    array.null_count() >= array.len() / 4 * 3
 }
 
 /// Evaluates `test` for each row that is not null. Null rows are false.
@@ -471,13 +492,30 @@ fn compare_texts(texts: &Texts, op: CompareOp, literal: &str) -> BooleanBuffer {
 }
 
 fn compare_ints(values: &Int64Array, op: CompareOp, literal: i64) -> BooleanBuffer {
-    let slice = values.values();
     match op {
-        CompareOp::Eq => bits(values, |row| slice[row] == literal),
-        CompareOp::Ne => bits(values, |row| slice[row] != literal),
-        CompareOp::Lt => bits(values, |row| slice[row] < literal),
-        CompareOp::Le => bits(values, |row| slice[row] <= literal),
-        CompareOp::Gt => bits(values, |row| slice[row] > literal),
-        CompareOp::Ge => bits(values, |row| slice[row] >= literal),
+        CompareOp::Eq => int_bits(values, |value| value == literal),
+        CompareOp::Ne => int_bits(values, |value| value != literal),
+        CompareOp::Lt => int_bits(values, |value| value < literal),
+        CompareOp::Le => int_bits(values, |value| value <= literal),
+        CompareOp::Gt => int_bits(values, |value| value > literal),
+        CompareOp::Ge => int_bits(values, |value| value >= literal),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_are_compared_in_row_order_and_nulls_never_pass() {
+        for valid_one_in in [1, 2, 7] {
+            let all: Vec<Option<i64>> =
+                (0..150_i64).map(|it| (it % valid_one_in == 0).then_some(it % 11)).collect();
+            let array = Int64Array::from(all.clone()).slice(3, 140);
+            let found: Vec<bool> = compare_ints(&array, CompareOp::Le, 4).iter().collect();
+            let expected: Vec<bool> =
+                all[3..143].iter().map(|it| matches!(it, Some(..=4))).collect();
+            assert_eq!(found, expected);
+        }
     }
 }
