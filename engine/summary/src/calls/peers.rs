@@ -88,17 +88,22 @@ pub struct Address<'a> {
 impl<'a> Address<'a> {
     /// Reads the text of an address.
     pub fn parse(text: &'a str) -> Option<Self> {
-        let mut parts = text.splitn(7, SEPARATOR);
-        let code = parts.next()?;
-        Some(Self {
-            role: Role::ALL.into_iter().find(|role| role.code() == code)?,
-            key: parts.next()?,
-            port_key: parts.next()?,
-            port: parts.next()?,
-            system: parts.next()?,
-            callee: parts.next()?,
-            name: parts.next()?,
-        })
+        let mut rest = text;
+        // The parts are short, and `split` takes longer to start a search than this loop to finish it.
+        let mut part = || -> Option<&'a str> {
+            let end = rest.bytes().position(|byte| byte == SEPARATOR as u8)?;
+            let (part, after) = rest.split_at(end);
+            rest = &after[1..];
+            Some(part)
+        };
+        let code = part()?;
+        let role = Role::ALL.into_iter().find(|role| role.code() == code)?;
+        let key = part()?;
+        let port_key = part()?;
+        let port = part()?;
+        let system = part()?;
+        let callee = part()?;
+        Some(Self { role, key, port_key, port, system, callee, name: rest })
     }
 }
 
@@ -208,8 +213,8 @@ struct Distinct<T> {
 }
 
 impl<T: Clone + Eq + Hash> Distinct<T> {
-    fn new() -> Self {
-        Self { values: Vec::new(), numbers: HashMap::new() }
+    fn with_capacity(capacity: usize) -> Self {
+        Self { values: Vec::with_capacity(capacity), numbers: HashMap::with_capacity(capacity) }
     }
 
     fn number_of(&mut self, value: T) -> u32 {
@@ -308,15 +313,16 @@ impl Attributes {
         numbers
     }
 
-    /// Returns the attribute with the port, and its value.
-    fn port(&self, row: usize, naming_key: &str) -> Option<(&'static str, Port<'_>)> {
+    /// Returns the position in `ports` of the attribute with the port, and its value.
+    fn port(&self, row: usize, naming_key: &str) -> Option<(u32, Port<'_>)> {
         // Beside a host name, the socket may be that of a proxy.
         let is_wanted = |key: &str| key != SOCKET_PORT || SOCKET_ADDRESS.contains(&naming_key);
-        let mut present = self.ports.iter().filter(|it| it.exists.value(row) && is_wanted(it.key));
-        present.find_map(|it| match text_of(&it.values, row) {
-            Some(text) => text.parse::<u16>().is_ok().then_some((it.key, Port::Text(text))),
+        let mut present =
+            (0_u32..).zip(&self.ports).filter(|(_, it)| it.exists.value(row) && is_wanted(it.key));
+        present.find_map(|(at, it)| match text_of(&it.values, row) {
+            Some(text) => text.parse::<u16>().is_ok().then_some((at, Port::Text(text))),
             None => match it.values.get(row) {
-                Value::Int(number) => Some((it.key, Port::Number(number))),
+                Value::Int(number) => Some((at, Port::Number(number))),
                 _ => None,
             },
         })
@@ -510,29 +516,36 @@ fn packed(numbers: [Option<u32>; 4]) -> u128 {
 
 /// Returns those of `clients` that have a service and a peer.
 fn with_peers(clients: &[Client], attributes: &Attributes, services: &ServiceCodes) -> PeerSpans {
-    let mut namings: Distinct<Naming<'_>> = Distinct::new();
+    // A table that grows hashes all its texts again.
+    let expected = clients.len() / 8;
+    let mut namings: Distinct<Naming<'_>> = Distinct::with_capacity(expected);
     let names = attributes.first(clients, |_| true, &mut namings);
     let systems = attributes.first(clients, |form| form == TargetForm::Database, &mut namings);
     let naming_of = |number: Option<u32>| number.map_or(("", ""), |it| namings.values[it as usize]);
     // Thousands of spans share an address, so it is found by numbers, and its text is written only once.
-    let mut known: HashMap<(u128, u8), u32> = HashMap::new();
-    let mut ports: Distinct<(&str, Port<'_>)> = Distinct::new();
-    let mut peers: Distinct<Peer> = Distinct::new();
+    let mut known: HashMap<(u128, u8, Option<Port<'_>>), u32> = HashMap::with_capacity(expected);
+    let mut peers: Distinct<Peer> = Distinct::with_capacity(expected);
+    let mut text = String::new();
     let mut spans = Vec::with_capacity(clients.len());
     for (at, &Client { row, role, callee }) in clients.iter().enumerate() {
         let has_peer = names[at].is_some() || role == Role::Answered;
         let Some(client) = services.code(row).filter(|_| has_peer) else { continue };
         let (key, name) = naming_of(names[at]);
         let port = attributes.port(row, key);
-        let numbers = [names[at], systems[at], callee, port.map(|it| ports.number_of(it))];
-        let peer = known.entry((packed(numbers), role as u8)).or_insert_with(|| {
-            let (port_key, port) = port.map(|it| (it.0, it.1.literal())).unwrap_or_default();
+        let numbers = [names[at], systems[at], callee, port.map(|it| it.0)];
+        let identity = (packed(numbers), role as u8, port.map(|it| it.1));
+        let peer = known.entry(identity).or_insert_with(|| {
+            let port_key = port.map_or("", |it| attributes.ports[it.0 as usize].key);
+            let port = port.map(|it| it.1.literal()).unwrap_or_default();
             let (_, system) = naming_of(systems[at]);
             let callee = callee.map_or("", |code| services.names[code as usize].as_str());
             let address = Address { role, key, port_key, port: &port, system, callee, name };
             let connection =
                 if system.is_empty() { Connection::Host } else { Connection::Database };
-            peers.number_of(Peer { name: Arc::from(address.to_string()), connection })
+            text.clear();
+            // Writing to a string cannot fail.
+            let _ = write!(text, "{address}");
+            peers.number_of(Peer { name: Arc::from(text.as_str()), connection })
         });
         spans.push(PeerSpan { row: row as u32, client, peer: *peer });
     }
