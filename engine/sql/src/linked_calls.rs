@@ -352,7 +352,7 @@ async fn calls_in(scan: Arc<SqlScan>, unit: ScanUnit, partition: Partition) -> R
         // The calls that links make are not cached, because they depend on other row groups.
         let entry = CachedRows::of(&scan, unit, RowChoice::default()).await?;
         let read = of_chosen.rows_in_frame(&mut frame, group, &chosen, metrics, pool).boxed();
-        let calls = CachedRows::or_read(entry, read, metrics, &partition).await?;
+        let calls = CachedRows::or_read_traced(entry, read, metrics, &partition).await?;
         found.calls.extend(calls);
     }
     metrics.busy(watch.elapsed());

@@ -28,17 +28,16 @@ use super::{
     arrays::{dictionary, only_used},
     columns::{Content, Selection, schema_of},
     dependencies::OtherCalls,
-    scan::SqlScan,
+    scan::{SqlScan, TracedRows},
 };
 
-/// Returns the calls of one row group, or None if it has none of the wanted traces. Errors: those of
-/// the source, `Exhausted`.
+/// Returns the calls of one row group. Errors: those of the source, `Exhausted`.
 pub(super) async fn peer_calls(
     scan: &SqlScan,
     unit: ScanUnit,
     metrics: &ScanMetrics,
     pool: &Pool,
-) -> Result<Option<RecordBatch>> {
+) -> Result<TracedRows> {
     let source = scan.sources.sources().await?[unit.source].clone();
     // Elsewhere, presence costs as much as the values, or these may take a second request.
     let defers_urls =
@@ -51,20 +50,21 @@ pub(super) async fn peer_calls(
     let Some((mut frame, active)) = scan.frame_of(source, unit, expected, metrics, pool).await?
     else {
         metrics.pruned(Pruned::Columns, 1);
-        return Ok(None);
+        return Ok((None, Some(Vec::new())));
     };
     let chosen = scan.matching_traces(&mut frame, unit.group, &active, metrics).await?;
     metrics.row_group(frame.len() as u64);
     if chosen.count_set_bits() == 0 {
-        return Ok(None);
+        return Ok((None, Some(Vec::new())));
     }
     frame.load(&needs, metrics).await?;
     if lacks_urls(&frame)? {
         let with_urls = peer_needs(frame.source());
         frame.load(&with_urls, metrics).await?;
     }
-    let calls = calls_in(scan, &frame, unit.group, &chosen)?;
-    Reservation::new("rows of a SQL scan", pool).attach(calls).map(Some)
+    let (calls, runs) = calls_in(scan, &frame, unit.group, &chosen)?;
+    let calls = calls.map(|calls| Reservation::new("rows of a SQL scan", pool).attach(calls));
+    Ok((calls.transpose()?, runs))
 }
 
 fn calls_in(
@@ -72,7 +72,7 @@ fn calls_in(
     frame: &Frame,
     group: usize,
     chosen: &BooleanBuffer,
-) -> Result<RecordBatch> {
+) -> Result<TracedRows> {
     let services = ServiceCodes::of(frame)?;
     let mut found = peers_of(frame, &services, chosen)?;
     frame.hold(found.spans.len() * (size_of::<PeerSpan>() + size_of::<u32>()))?;
@@ -113,5 +113,5 @@ fn calls_in(
     }
     let options = RecordBatchOptions::new().with_row_count(Some(spans.len()));
     let calls = RecordBatch::try_new_with_options(schema_of(&scan.columns), arrays, &options)?;
-    others.without_times(scan, calls)
+    others.finish(scan, calls)
 }

@@ -304,6 +304,31 @@ fn late_spans_cause_only_their_own_traces_to_be_read_again() {
 }
 
 #[test]
+fn late_spans_leave_the_cached_calls_of_a_service_valid() {
+    wait(async {
+        let mut shop = Shop::new().await;
+        shop.indexer.run_indexing(&tenant()).await;
+        let to_redis = format!("{} WHERE server = 'redis'", PAGES[5]);
+        let from_front = format!("{} WHERE client = 'front'", PAGES[5]);
+        shop.compare(&to_redis, 1..200).await;
+        shop.compare(&from_front, 1..200).await;
+        // A late span answers the call to Redis. The second range has the newest trace of its block.
+        for (late, unanswered) in [(45..50, 85), (45..70, 65)] {
+            shop.receive(late, LATE);
+            for (template, edge) in [
+                (&to_redis, format!("|back|redis|{unanswered}|")),
+                (&from_front, "|front|back|90|".to_owned()),
+            ] {
+                let (rows, cost) = shop.compare(template, 2..201).await;
+                assert!(rows.len() == 1 && rows[0].starts_with(&edge), "{rows:?}");
+                // The graph scans each of the three row groups twice.
+                assert_eq!(cost.row_groups_cached, 6, "{template}");
+            }
+        }
+    });
+}
+
+#[test]
 fn a_refresh_sees_deletions_masks_and_retention() {
     wait(async {
         let mut shop = Shop::new().await;

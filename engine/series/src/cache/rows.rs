@@ -4,7 +4,8 @@
 //! out of the cache, they enter only while a quarter of it is free.
 //!
 //! A late span moves its trace to a merged source, so the row group excludes one more trace. An entry
-//! that knows the trace of each row stays valid: a look-up drops the rows of such traces.
+//! that knows the trace of each row stays valid: a look-up drops the rows of such traces. A row that
+//! several traces share stays while its first or its last trace does.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -57,9 +58,21 @@ impl RowsSlot {
     /// Returns true if an entry has all rows that this slot needs, and can tell them from the others.
     fn is_served_by(&self, entry: &EntryTraces) -> bool {
         entry.excluded == self.excluded
-            || (entry.runs.is_some()
-                && self.excludes_whole_traces
-                && entry.excluded.iter().all(|&(start, end)| self.excludes(start, end)))
+            || (self.excludes_whole_traces
+                && entry.excluded.iter().all(|&(start, end)| self.excludes(start, end))
+                && entry
+                    .runs
+                    .as_ref()
+                    .is_some_and(|it| it.iter().all(|run| self.keeps(run).is_some())))
+    }
+
+    /// Returns whether the rows of `run` stay, or None if that depends on traces that it does not name.
+    fn keeps(&self, run: &TraceRun) -> Option<bool> {
+        let is_read = |span: u32| !self.excludes(span, span + 1);
+        if is_read(run.first_span) || is_read(run.last_span) {
+            return Some(true);
+        }
+        self.excludes(run.first_span, run.last_span + 1).then_some(false)
     }
 
     /// Drops the rows of the traces that are excluded here, but were not when `entry` was stored.
@@ -69,19 +82,34 @@ impl RowsSlot {
         };
         let mut kept = BooleanBufferBuilder::new(rows.num_rows());
         for run in runs {
-            kept.append_n(run.rows as usize, !self.excludes(run.first_span, run.first_span + 1));
+            kept.append_n(run.rows as usize, self.keeps(run) == Some(true));
         }
         Ok(filter_record_batch(&rows, &BooleanArray::new(kept.finish(), None))?)
     }
 }
 
-/// Consecutive rows that depend on one trace alone.
-#[derive(Debug, Clone, Copy)]
+/// Consecutive rows that depend on one trace alone, or that each of several traces would yield.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceRun {
-    /// The position of the trace's first span in the row group.
+    /// The position in the row group of any span of the first such trace.
     pub first_span: u32,
+    /// The same for the last such trace. It is not less than `first_span`.
+    pub last_span: u32,
     /// The number of rows.
     pub rows: u32,
+}
+
+impl TraceRun {
+    /// Returns a run that depends only on the trace of `span`.
+    pub fn of_trace(span: u32, rows: u32) -> Self {
+        Self { first_span: span, last_span: span, rows }
+    }
+
+    /// Notes that the trace of `span` yields the same rows.
+    pub fn share_with(&mut self, span: u32) {
+        self.first_span = self.first_span.min(span);
+        self.last_span = self.last_span.max(span);
+    }
 }
 
 /// The traces from which the rows of an entry were computed.
@@ -237,7 +265,7 @@ mod tests {
         };
         // The traces have the spans 0..2, 2..4, 4..7 and 7..10. A row has the number of its span.
         let stored = batch_of(&[0, 1, 5, 7, 9]);
-        let runs = [(0, 2), (4, 1), (7, 2)].map(|(first_span, rows)| TraceRun { first_span, rows });
+        let runs = [(0, 2), (4, 1), (7, 2)].map(|(span, rows)| TraceRun::of_trace(span, rows));
         let look_up = |has_runs: bool, excluded: &[(u32, u32)], are_traces: bool| {
             let cache = PartialCache::new(1 << 20);
             let runs = has_runs.then(|| runs.to_vec());
@@ -253,6 +281,23 @@ mod tests {
         assert_eq!(look_up(true, &[(2, 4), (5, 6)], false), None, "a part of a trace");
         assert_eq!(look_up(false, &[(2, 7)], true), None, "the traces of the rows are unknown");
         assert_eq!(look_up(false, &[(2, 4)], true), Some(stored.clone()));
+    }
+
+    #[test]
+    fn a_shared_row_stays_until_it_is_unknown_whether_a_trace_has_it() {
+        // The traces have the spans 0..2, 2..4, 4..7 and 7..10. The first and the third have the row.
+        let stored = noise(1);
+        let rows_without = |excluded: &[(u32, u32)]| {
+            let cache = PartialCache::new(1 << 20);
+            let runs = vec![TraceRun { first_span: 1, last_span: 5, rows: 1 }];
+            cache.put_rows(slot(0), &stored, Some(runs)).unwrap();
+            let found = cache.rows(&slot_without(0, excluded, true), stored.schema()).unwrap();
+            found.map(|rows| rows.num_rows())
+        };
+        assert_eq!(rows_without(&[(0, 4)]), Some(1));
+        assert_eq!(rows_without(&[(2, 10)]), Some(1));
+        assert_eq!(rows_without(&[(0, 7)]), Some(0));
+        assert_eq!(rows_without(&[(0, 2), (4, 7)]), None, "the second trace may have it");
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Keeps the rows of a scan in the [`PartialCache`], by row group, so that a refreshed page or rule
 //! reads only the row groups that are new, or cut by its time range.
 //!
-//! The rest of the plan gets the same rows in the same order, and runs as always. The key has the row
-//! group, and each setting of the scan that can change its rows there. A window that contains the row
-//! group changes none, and neither does a condition that its statistics prove. So the key stays the same
-//! while a time range moves. Late spans only exclude more traces, whose rows the cache drops.
+//! The rest of the plan gets the same rows in the same order, and runs as always. Only the samples of
+//! [thinned calls](crate::dependencies::OtherCalls) may differ.
+//!
+//! The key has the row group, and each setting of the scan that can change its rows there. A window that
+//! contains the row group changes none, and neither does a condition that its statistics prove. So the key
+//! stays the same while a time range moves. Late spans only exclude more traces, whose rows the cache drops.
 //!
 //! An entry can also have the [partial aggregates](crate::aggregating) of these rows.
 //!
@@ -15,7 +17,7 @@ use arrow::{
     datatypes::SchemaRef,
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use skein_base::{error::Result, memory::Reservation};
 use skein_eval::active::cuts;
 use skein_plan::{
@@ -37,6 +39,9 @@ const SMALL_BYTES: usize = 64 << 10;
 /// A scan stores rows only until it has read this many spans. Those of a longer one would not fit, and
 /// packing them would slow it down.
 const STORED_SPANS_MAX: u64 = 4 << 20;
+
+/// The rows of a row group, if it has any, and their traces, if these are known.
+pub(crate) type TracedRows = (Option<RecordBatch>, Option<Vec<TraceRun>>);
 
 /// Says which rows of a row group are read.
 #[derive(Debug, Clone, Copy, Default)]
@@ -104,29 +109,37 @@ impl<'a> CachedRows<'a> {
         metrics: &ScanMetrics,
         partition: &Partition,
     ) -> Result<Option<RecordBatch>> {
-        let Some(entry) = entry else { return read.await };
+        Self::or_read_traced(entry, read.map_ok(|rows| (rows, None)).boxed(), metrics, partition)
+            .await
+    }
+
+    /// Works like [`or_read`](Self::or_read). If `read` knows the traces of its rows, the entry stays
+    /// valid when the row group excludes more traces.
+    pub(crate) async fn or_read_traced(
+        entry: Option<Self>,
+        read: BoxFuture<'_, Result<TracedRows>>,
+        metrics: &ScanMetrics,
+        partition: &Partition,
+    ) -> Result<Option<RecordBatch>> {
+        let Some(entry) = entry else { return Ok(read.await?.0) };
         if let Some(rows) = entry.look_up(metrics, partition)? {
             return Ok(Some(rows).filter(|it| it.num_rows() > 0));
         }
-        let rows = read.await?;
-        entry.store(rows.as_ref(), None, partition)?;
+        let (rows, runs) = read.await?;
+        entry.store(rows.as_ref(), runs, partition)?;
         Ok(rows)
     }
 
-    /// Works like [`or_read`](Self::or_read) for a scan in which each row depends on one trace alone.
-    /// Its entry stays valid when the row group excludes more traces.
+    /// Works like [`or_read_traced`](Self::or_read_traced) with the rows of the entry's own scan.
     pub(crate) async fn or_read_by_trace(
         self,
         unit: ScanUnit,
         partition: &Partition,
     ) -> Result<Option<RecordBatch>> {
         let metrics = &*partition.metrics;
-        if let Some(rows) = self.look_up(metrics, partition)? {
-            return Ok(Some(rows).filter(|it| it.num_rows() > 0));
-        }
-        let (rows, runs) = self.scan.rows_by_trace(unit, metrics, partition.pool()).boxed().await?;
-        self.store(rows.as_ref(), runs, partition)?;
-        Ok(rows)
+        let scan = self.scan;
+        let read = scan.rows_by_trace(unit, metrics, partition.pool()).boxed();
+        Self::or_read_traced(Some(self), read, metrics, partition).await
     }
 
     /// Returns None on a miss.

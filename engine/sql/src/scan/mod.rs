@@ -62,7 +62,7 @@ use skein_traceql::{AttributeScope, FieldExpr, FieldRef, Intrinsic, Pipeline};
 
 pub(super) use self::{
     best_rows::KeepBestRows,
-    cached_rows::{CachedRows, RowChoice, is_cached},
+    cached_rows::{CachedRows, RowChoice, TracedRows, is_cached},
     conditions::is_fit,
     expression_key::key_of,
     like::pattern_of,
@@ -162,19 +162,13 @@ impl SqlScan {
     ) -> Result<Option<FoundRows>> {
         stop::check()?;
         let (metrics, pool) = (&*partition.metrics, partition.pool());
-        let mut entry = CachedRows::of(self, unit, RowChoice::default()).await?;
-        // Calls are thinned out across traces.
-        let has_calls = matches!(self.rows, SpanRows::Calls | SpanRows::PeerCalls);
-        if let Some(entry) = entry.take_if(|_| !has_calls) {
-            let batch = entry.or_read_by_trace(unit, partition).await?;
-            return Ok(batch.map(|batch| FoundRows { batch, later: None, ranks: Vec::new() }));
-        }
+        let entry = CachedRows::of(self, unit, RowChoice::default()).await?;
         if entry.is_some() || self.rows == SpanRows::PeerCalls {
             let read = match self.rows {
                 SpanRows::PeerCalls => peer_calls(self, unit, metrics, pool).boxed(),
-                _ => self.rows_in_group(unit, &[], metrics, pool).boxed(),
+                _ => self.rows_by_trace(unit, metrics, pool).boxed(),
             };
-            let batch = CachedRows::or_read(entry, read, metrics, partition).await?;
+            let batch = CachedRows::or_read_traced(entry, read, metrics, partition).await?;
             return Ok(batch.map(|batch| FoundRows { batch, later: None, ranks: Vec::new() }));
         }
         let (source, group) = (self.sources.sources().await?[unit.source].clone(), unit.group);

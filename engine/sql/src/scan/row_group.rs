@@ -10,7 +10,7 @@ use skein_source::{
 };
 use skein_spans::TraceId;
 
-use super::{SqlScan, bits_of, filtering::load, rows_of_traces};
+use super::{SqlScan, TracedRows, bits_of, filtering::load, rows_of_traces};
 use crate::{
     columns::{Selection, schema_of},
     dependencies::OtherCalls,
@@ -18,7 +18,8 @@ use crate::{
 };
 
 impl SqlScan {
-    /// Opens a row group and returns its [rows](Self::rows_in_frame), without the `skipped` traces.
+    /// Opens a row group and returns its rows without the `skipped` traces, or None if there are none.
+    /// Errors: those of the source, `Exhausted`.
     pub(crate) async fn rows_in_group(
         &self,
         unit: ScanUnit,
@@ -29,26 +30,25 @@ impl SqlScan {
         let Some((mut frame, active)) = self.open_group(unit, skipped, metrics, pool).await? else {
             return Ok(None);
         };
-        self.rows_in_frame(&mut frame, unit.group, &active, metrics, pool).await
+        let Some(mut selected) =
+            self.load_passing(&mut frame, unit.group, &active, metrics).await?
+        else {
+            return Ok(None);
+        };
+        Ok(self.thinned_rows(&frame, unit.group, &mut selected, pool)?.0)
     }
 
-    /// Works like [`rows_in_group`](Self::rows_in_group) for a scan of anything but calls. Also
-    /// returns the trace of each row, if it is known.
+    /// Opens a row group and returns its [rows](Self::rows_in_frame).
     pub(super) async fn rows_by_trace(
         &self,
         unit: ScanUnit,
         metrics: &ScanMetrics,
         pool: &Pool,
-    ) -> Result<(Option<RecordBatch>, Option<Vec<TraceRun>>)> {
+    ) -> Result<TracedRows> {
         let Some((mut frame, active)) = self.open_group(unit, &[], metrics, pool).await? else {
             return Ok((None, Some(Vec::new())));
         };
-        let Some(selected) = self.load_passing(&mut frame, unit.group, &active, metrics).await?
-        else {
-            return Ok((None, Some(Vec::new())));
-        };
-        let rows = self.batch(&frame, unit.group, &selected, &schema_of(&self.columns), pool)?;
-        Ok((Some(rows), runs_of(&frame, unit.group, &selected)))
+        self.rows_in_frame(&mut frame, unit.group, &active, metrics, pool).await
     }
 
     /// Works like [`rows_in_group`](Self::rows_in_group) for a scan of only the trace ids of spans,
@@ -101,8 +101,7 @@ impl SqlScan {
         Ok(Some((frame, active)))
     }
 
-    /// Returns the rows of the `active` traces, or None if there are none. Errors: those of the
-    /// source, `Exhausted`.
+    /// Returns the rows of the `active` traces. Errors: those of the source, `Exhausted`.
     pub(crate) async fn rows_in_frame(
         &self,
         frame: &mut Frame,
@@ -110,13 +109,25 @@ impl SqlScan {
         active: &BooleanBuffer,
         metrics: &ScanMetrics,
         pool: &Pool,
-    ) -> Result<Option<RecordBatch>> {
+    ) -> Result<TracedRows> {
         let Some(mut selected) = self.load_passing(frame, group, active, metrics).await? else {
-            return Ok(None);
+            return Ok((None, Some(Vec::new())));
         };
-        let others = OtherCalls::thin_calls(self, frame, &mut selected)?;
-        let rows = self.batch(frame, group, &selected, &schema_of(&self.columns), pool)?;
-        others.without_times(self, rows).map(Some)
+        let (rows, runs) = self.thinned_rows(frame, group, &mut selected, pool)?;
+        Ok((rows, runs.or_else(|| runs_of(frame, group, &selected))))
+    }
+
+    /// Makes the columns of the `selected` rows. Only calls that were thinned out come with their traces.
+    fn thinned_rows(
+        &self,
+        frame: &Frame,
+        group: usize,
+        selected: &mut Selection,
+        pool: &Pool,
+    ) -> Result<TracedRows> {
+        let others = OtherCalls::thin_calls(self, frame, selected)?;
+        let rows = self.batch(frame, group, selected, &schema_of(&self.columns), pool)?;
+        others.finish(self, rows)
     }
 
     /// Selects the rows that pass the conditions, and loads their columns.
@@ -149,7 +160,7 @@ fn runs_of(frame: &Frame, group: usize, selected: &Selection) -> Option<Vec<Trac
             left.take_while(|&&span| trace.contains(&(span as usize))).count()
         });
         if rows > 0 {
-            runs.push(TraceRun { first_span: trace.start as u32, rows: rows as u32 });
+            runs.push(TraceRun::of_trace(trace.start as u32, rows as u32));
             done += rows;
         }
     }
