@@ -175,11 +175,29 @@ fn a_scan_of_indexed_blocks_leaves_counts_that_the_next_analysis_uses() {
     let engine = new_engine();
     assert_eq!(analyse(&engine, 0).0.spans, 1301);
 
-    // One engine reads the row groups only for their totals, and the other only for their operations.
+    // The scan has left the counts and the totals, so only the other engine reads row groups for them.
     let (found, read) = analyse(&engine, 1);
     let (expected, read_afresh) = analyse(&new_engine(), 1);
     assert_eq!(found, expected);
     assert!(read.row_groups <= read_afresh.row_groups, "{read:?} {read_afresh:?}");
+
+    // The totals of the scan must not hide new spans, late spans, or a change of the index.
+    let mut spans = 1301;
+    for (minute, count, is_indexed) in [(15, 1, false), (9, 3, false), (4, 5, true)] {
+        wait(indexer.write(
+            &tenant,
+            BlockId::random(),
+            spans_of(minute, count),
+            ColumnPolicy::BLOCK,
+        ));
+        if is_indexed {
+            wait(indexer.run_indexing(&tenant));
+        }
+        spans += count;
+        let found = analyse(&engine, 1).0;
+        assert_eq!(found.spans, spans, "minute {minute}");
+        assert_eq!(found, analyse(&new_engine(), 1).0, "minute {minute}");
+    }
 }
 
 #[cfg(feature = "soak")]

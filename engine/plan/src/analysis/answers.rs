@@ -3,17 +3,14 @@
 //! An answer is a function of its window and its sources, so it is reused while both stay the same.
 //! Spans that arrive for a much later time are not among these sources.
 
-use skein_base::{
-    error::{Error, Result},
-    time::Window,
-};
+use skein_base::{error::Result, time::Window};
 use skein_catalog::ranges::Ranges;
 use skein_changes::Changes;
 use skein_source::{outline::times_of, set::SourceSet};
 
 use super::{
     Analysis,
-    cache::{AnalysisCache, digest},
+    cache::{AnalysisCache, digest, digest_of_index},
     times_of_changes,
 };
 
@@ -67,12 +64,5 @@ async fn digest_of_sources(set: &SourceSet, reach: Window) -> Result<u64> {
         parts.extend(split.places(trace).map(|(source, rows)| (source.id, source.version, rows)));
     }
 
-    // The entry of a segment in the manifest can change under the same id.
-    let segments = serde_json::to_vec(&set.indexed().map(|part| part.all_segments()))
-        .map_err(|error| Error::internal("encoding index segments").with_source(error))?;
-    // These decide which counts the rollup tables return.
-    let accounting = set
-        .indexed()
-        .map(|part| (&part.unaccounted, &part.intact_origins, part.expired_until_unix_nano));
-    Ok(digest((live, &plan.blocks, parts, segments, accounting)))
+    Ok(digest((live, &plan.blocks, parts, digest_of_index(set)?)))
 }

@@ -10,7 +10,10 @@ use std::{
     ops::Range,
 };
 
-use skein_base::time::Window;
+use skein_base::{
+    error::{Error, Result},
+    time::Window,
+};
 use skein_changes::Steps;
 use skein_series::cache::PartialCache;
 use skein_source::set::SourceSet;
@@ -87,17 +90,22 @@ impl<'a> AnalysisCache<'a> {
     pub(super) fn slot(&self, steps: Steps, step: usize, spans: u64, is_folding: bool) -> StepSlot {
         let length = u64::from(steps.step_seconds);
         let number = u64::from(steps.start_seconds) / length + step as u64;
-        // The same time yesterday must not displace the steps of the window.
-        let days_before =
-            self.window.start_seconds.saturating_sub(steps.start_seconds) / DAY_SECONDS;
         let tenant = self.sources.tenant();
-        let of_all = format!("{tenant} step {} of {length}s {days_before}d", number % STEP_ENTRIES);
+        let of_all = format!("{tenant} step {} of {}", number % STEP_ENTRIES, self.sort_of(steps));
         let similar = steps.len.next_multiple_of(SIMILAR_STEPS);
         StepSlot {
             of_similar: format!("{of_all} folded {similar} {is_folding}"),
             of_all,
             version: self.version(number * length..(number + 1) * length + 1, spans),
         }
+    }
+
+    /// Returns the part of a name that says which reads share the entry.
+    fn sort_of(&self, steps: Steps) -> String {
+        // The same time yesterday must not displace the steps of the window.
+        let days_before =
+            self.window.start_seconds.saturating_sub(steps.start_seconds) / DAY_SECONDS;
+        format!("{}s {days_before}d", steps.step_seconds)
     }
 
     /// Returns the encoded counts of a step, unless it has changed.
@@ -118,6 +126,34 @@ impl<'a> AnalysisCache<'a> {
 
     pub(super) fn put_counts(&self, slot: &StepSlot, counts: &[u8], has_all_names: bool) {
         self.put(if has_all_names { &slot.of_all } else { &slot.of_similar }, slot.version, counts);
+    }
+
+    /// Returns the numbers of indexed spans in the first of `steps`, as far as a scan of the same `index`
+    /// has found them. `index` is a [`digest_of_index`].
+    pub(super) fn indexed_totals(&self, steps: Steps, index: u64) -> Vec<u64> {
+        let entry = self.get(&self.totals_name(steps), self.totals_version(index));
+        let entry = entry.unwrap_or_default();
+        let Some((start, totals)) = entry.split_first_chunk::<4>() else { return Vec::new() };
+        let seconds = steps.start_seconds.checked_sub(u32::from_le_bytes(*start));
+        let Some(seconds) = seconds.filter(|it| it.is_multiple_of(steps.step_seconds)) else {
+            return Vec::new();
+        };
+        let totals = totals.as_chunks::<8>().0.iter().map(|&total| u64::from_le_bytes(total));
+        totals.skip((seconds / steps.step_seconds) as usize).take(steps.len).collect()
+    }
+
+    pub(super) fn put_indexed_totals(&self, steps: Steps, index: u64, totals: &[u64]) {
+        let mut entry = steps.start_seconds.to_le_bytes().to_vec();
+        entry.extend(totals.iter().flat_map(|total| total.to_le_bytes()));
+        self.put(&self.totals_name(steps), self.totals_version(index), &entry);
+    }
+
+    fn totals_version(&self, index: u64) -> Version {
+        version_of((), (index, self.erasures))
+    }
+
+    fn totals_name(&self, steps: Steps) -> String {
+        format!("{} totals of {}", self.sources.tenant(), self.sort_of(steps))
     }
 
     /// Returns the answer for the window, if it was computed from sources with the digest `sources`.
@@ -153,6 +189,18 @@ impl<'a> AnalysisCache<'a> {
         let seconds = self.window.end_seconds.saturating_sub(self.window.start_seconds);
         format!("{} outcome {}", self.sources.tenant(), seconds.max(1).ilog2())
     }
+}
+
+/// Returns a digest that changes with the indexed spans of `set`. Errors: `Internal`.
+pub(super) fn digest_of_index(set: &SourceSet) -> Result<u64> {
+    // The entry of a segment in the manifest can change under the same id.
+    let segments = serde_json::to_vec(&set.indexed().map(|part| part.all_segments()))
+        .map_err(|error| Error::internal("encoding index segments").with_source(error))?;
+    // These decide which counts the rollup tables return.
+    let accounting = set
+        .indexed()
+        .map(|part| (&part.unaccounted, &part.intact_origins, part.expired_until_unix_nano));
+    Ok(digest((segments, accounting)))
 }
 
 pub(super) fn digest(value: impl Hash) -> u64 {

@@ -6,8 +6,11 @@
 //! and those that have gained late spans.
 //!
 //! The first read of a time that is wholly indexed needs no such query if it scans the blocks, because the
-//! scan finds the totals too. A time with unindexed spans is recent and will probably be read again, so its
-//! query is made at once, and leaves its results in the series cache.
+//! scan finds the totals too. While the index stays the same, later reads keep these totals up to the first
+//! step with unindexed spans, and query only the rest.
+//!
+//! A time with unindexed spans is recent and will probably be read again, so its query is made at once,
+//! and leaves its results in the series cache.
 //!
 //! A table has a bounded number of operations. Beyond it, the services with the most span names are
 //! *folded*: counted as a whole, without names.
@@ -42,7 +45,10 @@ use skein_changes::{CountSeries, Steps};
 use skein_query::MetricsRequest;
 
 use self::table::CountTable;
-use super::{Analysis, cache::AnalysisCache};
+use super::{
+    Analysis,
+    cache::{AnalysisCache, digest_of_index},
+};
 use crate::run_metrics::metrics_over;
 
 /// Row groups with late spans are read for each run of steps, so more runs are counted as one.
@@ -89,7 +95,7 @@ impl Counter {
         };
         let table = match read.first_scan().await? {
             Some(table) => table,
-            None => read.table(&totals(analysis, steps).await?).await?,
+            None => read.table(&read.totals().await?).await?,
         };
         self.folded.get_or_init(|| table.folded_services());
         self.is_degraded.fetch_or(table.is_degraded, Relaxed);
@@ -110,7 +116,7 @@ impl Read<'_> {
     /// Counts all steps without a query for their totals. Returns None if the cache has some of them, or
     /// unless all their spans are in a few indexed blocks.
     async fn first_scan(&self) -> Result<Option<CountTable>> {
-        let intervals = intervals_of(self.steps)?;
+        let intervals = self.intervals(0..self.steps.len)?;
         let Some(spans) = scanned::spans_if_all_indexed(self.analysis, intervals).await? else {
             return Ok(None);
         };
@@ -123,7 +129,46 @@ impl Read<'_> {
         let Some(totals) = found else { return Ok(None) };
         table.finish_scan()?;
         self.keep(0..self.steps.len, &table, &totals);
+        if let Some(cache) = &self.cache {
+            cache.put_indexed_totals(self.steps, digest_of_index(&self.analysis.sources)?, &totals);
+        }
         Ok(Some(table))
+    }
+
+    /// Returns the number of spans in each step.
+    async fn totals(&self) -> Result<Vec<u64>> {
+        let mut totals = self.unchanged_totals().await?;
+        if totals.len() < self.steps.len {
+            let intervals = self.intervals(totals.len()..self.steps.len)?;
+            totals.extend(query_totals(self.analysis, intervals).await?);
+        }
+        Ok(totals)
+    }
+
+    /// Returns the totals of the first steps, as far as those of a [first scan](Self::first_scan) still hold.
+    async fn unchanged_totals(&self) -> Result<Vec<u64>> {
+        let sources = &self.analysis.sources;
+        // A copy of an oversized trace hides indexed rows, although the trace is not merged.
+        let Some(cache) = self.cache.as_ref().filter(|_| sources.oversized.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let mut totals = cache.indexed_totals(self.steps, digest_of_index(sources)?);
+        // A binary search, in which the steps before `indexed` are known to have only indexed spans.
+        let mut indexed = 0;
+        while indexed < totals.len() {
+            let end = (indexed + totals.len()).div_ceil(2);
+            match scanned::spans_if_all_indexed(self.analysis, self.intervals(0..end)?).await? {
+                Some(_) => indexed = end,
+                None => totals.truncate(end - 1),
+            }
+        }
+        Ok(totals)
+    }
+
+    fn intervals(&self, run: Range<usize>) -> Result<Intervals> {
+        let step = u64::from(self.steps.step_seconds) * NANOS_PER_SECOND;
+        let start = u64::from(self.steps.start_seconds) * NANOS_PER_SECOND;
+        Intervals::ending_at(start + step * run.start as u64, start + step * run.end as u64, step)
     }
 
     /// `totals` has the number of spans in each step.
@@ -202,8 +247,7 @@ impl Read<'_> {
         if is_refresh && run.len() <= SHORT_RUN_STEPS {
             table.defer_folding();
         }
-        let start_seconds = self.steps.start_seconds + run.start as u32 * self.steps.step_seconds;
-        let intervals = intervals_of(Steps { start_seconds, len: run.len(), ..self.steps })?;
+        let intervals = self.intervals(run)?;
 
         scanned::count_unindexed(self.analysis, intervals, &mut table).await?;
         let is_counted = scanned::count_few_indexed(self.analysis, intervals, spans, &mut table)
@@ -217,23 +261,16 @@ impl Read<'_> {
     }
 }
 
-/// Returns the number of spans in each step.
-async fn totals(analysis: &Analysis, steps: Steps) -> Result<Vec<u64>> {
+/// Returns the number of spans in each interval.
+async fn query_totals(analysis: &Analysis, intervals: Intervals) -> Result<Vec<u64>> {
     let Analysis { context, partitions, metrics, .. } = analysis;
-    let request = MetricsRequest::new("{ } | count_over_time()", intervals_of(steps)?);
+    let request = MetricsRequest::new("{ } | count_over_time()", intervals);
     let sources = analysis.unmerged().await?.clone();
     let found = Box::pin(metrics_over(sources, &request, None, *partitions, context)).await?;
     metrics.add(&found.stats);
-    let mut totals = vec![0; steps.len];
+    let mut totals = vec![0; intervals.count()];
     for series in &found.series {
         totals.iter_mut().zip(&series.values).for_each(|(total, &spans)| *total += spans as u64);
     }
     Ok(totals)
-}
-
-fn intervals_of(steps: Steps) -> Result<Intervals> {
-    let step = u64::from(steps.step_seconds) * NANOS_PER_SECOND;
-    let start = u64::from(steps.start_seconds) * NANOS_PER_SECOND;
-    let end = start + step * steps.len as u64;
-    Intervals::ending_at(start, end, step)
 }
