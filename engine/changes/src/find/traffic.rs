@@ -150,6 +150,14 @@ fn rates<'a>(
     rates.collect()
 }
 
+/// Returns an upper bound of how far the requests of any period differ from `mean` per step. `sums` has
+/// the requests before each step, and begins with 0.
+fn excess_max(sums: &[f64], mean: f64) -> f64 {
+    let leads = sums.iter().enumerate().map(|(steps, sum)| sum - mean * steps as f64);
+    // The additional request covers rounding errors.
+    leads.clone().fold(0.0, f64::max) - leads.fold(0.0, f64::min) + 1.0
+}
+
 impl Rates<'_> {
     fn time(&self, step: usize) -> f64 {
         self.start + step as f64 * self.step_seconds
@@ -277,21 +285,19 @@ impl Rates<'_> {
         // logarithm. It rules out nearly all of the thousands of periods of a steady service.
         let least_ongoing = score_min(self.peers) - SCORE_ERROR_MAX;
         let least_ended = least_ongoing + self.choices(&(first..first));
-        let mut periods: Vec<Range<usize>> = Vec::new();
-        for length in 1..=len - first {
+        let periods_of = |length: usize| {
             let expected = mean * length as f64;
             let [ended, ongoing] =
                 [least_ended, least_ongoing].map(|least| least * expected * (all - expected));
             let ends = sums[first..].iter().zip(&sums[first + length..]);
-            for (start, (from, to)) in (first..).zip(ends) {
+            (first..).zip(ends).filter_map(move |(start, (from, to))| {
                 let steps = start..start + length;
                 let excess = to - from - expected;
                 let least = if steps.end < len { ended } else { ongoing };
-                if excess * excess * all >= least && self.counts_as_change(first, &steps) {
-                    periods.push(steps);
-                }
-            }
-        }
+                (excess * excess * all >= least && self.counts_as_change(first, &steps))
+                    .then_some(steps)
+            })
+        };
         let differ = |a: f64, b: f64, factor: f64| a.max(b) >= factor * a.min(b);
         let is_large = |steps: &Range<usize>| {
             let inside = sums[steps.end] - sums[steps.start];
@@ -299,11 +305,20 @@ impl Rates<'_> {
             inside > 0.0 && differ(outside, inside, factor)
         };
         // A busy service has many periods that differ a little, and their fits need not be computed.
-        if !periods.iter().any(is_large) {
+        // The two rates of a large change differ by at least the part `1 - 1 / factor` of the mean.
+        let excess = excess_max(&sums[first..], mean);
+        let may_be_large = |&length: &usize| {
+            let expected = mean * length as f64;
+            let spread = expected * (all - expected);
+            excess * excess * all >= least_ongoing * spread
+                && excess * all >= (1.0 - 1.0 / factor) * spread
+        };
+        let lengths = 1..=len - first;
+        if !lengths.clone().filter(may_be_large).flat_map(periods_of).any(|it| is_large(&it)) {
             return None;
         }
         let (_, steps) =
-            (periods.into_iter().map(|steps| (fit(&steps), steps))).max_by(|a, b| {
+            (lengths.flat_map(periods_of).map(|steps| (fit(&steps), steps))).max_by(|a, b| {
                 a.0.total_cmp(&b.0).then((a.1.start, a.1.end).cmp(&(b.1.start, b.1.end)))
             })?;
 
@@ -395,5 +410,26 @@ impl Rates<'_> {
         }
         let before = own.rev().filter(|&node| start(node) < period.start);
         (before.take(EXAMPLES_MAX).collect(), Vec::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shift_of(usual: f64, unusual: f64, steps: &Range<usize>) -> Option<Range<usize>> {
+        let counts = (0..120).map(|at| if steps.contains(&at) { unusual } else { usual }).collect();
+        let rates =
+            Rates { service: "shop", counts, start: 0.0, step_seconds: 30.0, share: 1.0, peers: 9 };
+        rates.shift(0, FACTOR_MIN)
+    }
+
+    #[test]
+    fn a_shift_of_any_length_is_found_if_it_just_reaches_the_factor() {
+        for steps in [5..6, 30..90, 60..120, 119..120, 4..117] {
+            assert_eq!(shift_of(100.0, 300.0, &steps), Some(steps.clone()));
+            assert_eq!(shift_of(300.0, 100.0, &steps), Some(steps.clone()));
+            assert_eq!(shift_of(100.0, 290.0, &steps), None);
+        }
     }
 }
