@@ -1,15 +1,16 @@
 //! The table of spans that a [`Source`](crate::Source) fills. Each text is stored once.
 
+mod attributes;
 mod excerpt;
 mod texts;
 
 use std::ops::Range;
 
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashSet;
 use skein_traceql::Kind;
 
 pub use self::excerpt::{Excerpt, Excerpter};
-use self::texts::Texts;
+use self::{attributes::Attributes, texts::Texts};
 
 /// The id of a trace.
 pub type TraceId = [u8; 16];
@@ -115,7 +116,7 @@ impl ToTextId for TextId {
 pub struct Spans {
     pub(crate) rows: Vec<Row>,
     texts: Texts,
-    attributes: Numbered<(StoredKey, StoredValue)>,
+    attributes: Attributes,
     attribute_lists: Vec<AttributeId>,
     link_lists: Vec<(TraceId, SpanId)>,
     downsampled: bool,
@@ -159,28 +160,6 @@ enum StoredValue {
     Int(i64),
     FloatBits(u64),
     Bool(bool),
-}
-
-/// Gives each distinct item a number.
-#[derive(Debug)]
-struct Numbered<T> {
-    items: Vec<T>,
-    numbers: HashMap<T, u32>,
-}
-
-impl<T> Default for Numbered<T> {
-    fn default() -> Self {
-        Self { items: Vec::new(), numbers: HashMap::new() }
-    }
-}
-
-impl<T: Clone + Eq + std::hash::Hash> Numbered<T> {
-    fn number(&mut self, item: T) -> u32 {
-        *self.numbers.entry(item).or_insert_with_key(|item| {
-            self.items.push(item.clone());
-            self.items.len() as u32 - 1
-        })
-    }
 }
 
 impl Spans {

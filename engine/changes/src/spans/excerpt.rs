@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::{AttributeId, Row, SpanId, Spans, StoredKey, StoredValue, TraceId};
-
-type Attribute = (StoredKey, StoredValue);
+use super::{
+    AttributeId, Row, SpanId, Spans, StoredKey, StoredValue, TraceId, attributes::Attribute,
+};
 
 /// Spans with their own texts and attributes. It has no hash tables, so it is small and quickly made.
 #[derive(Debug, Default)]
