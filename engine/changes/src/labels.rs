@@ -1,5 +1,7 @@
 //! Looks up the attributes that say where a span ran, what it asked for and why it failed.
 
+use std::cmp::Ordering;
+
 use hashbrown::HashMap;
 use skein_base::conventions;
 
@@ -132,21 +134,23 @@ impl<'a> Labels<'a> {
         Self { spans, keys, present }
     }
 
-    fn all(
-        &self,
-        row: &Row,
-        label: Label,
-    ) -> impl Iterator<Item = (u8, Option<&'a str>, AttributeId)> {
+    fn all(&self, row: &Row, label: Label) -> impl Iterator<Item = (u8, AttributeId)> {
         let is_present = self.present & label.bit() != 0;
         let ids: &[AttributeId] = if is_present { self.spans.attributes_of(row) } else { &[] };
         ids.iter().filter_map(move |&id| match self.keys[id.0 as usize] {
-            Some((own, at)) if own == label => Some((at, self.text_of(id), id)),
+            Some((own, at)) if own == label => Some((at, id)),
             _ => None,
         })
     }
 
     pub(crate) fn attribute(&self, row: &Row, label: Label) -> Option<AttributeId> {
-        self.all(row, label).min().map(|(_, _, id)| id)
+        self.all(row, label).min_by(|&a, &b| self.precedence(a, b)).map(|(_, id)| id)
+    }
+
+    /// Orders attributes by their keys. Only a tie reads their texts, which usually misses the CPU cache.
+    fn precedence(&self, one: (u8, AttributeId), other: (u8, AttributeId)) -> Ordering {
+        let value = |id: AttributeId| (self.text_of(id), id);
+        one.0.cmp(&other.0).then_with(|| value(one.1).cmp(&value(other.1)))
     }
 
     /// Returns the attribute that best says why a span has failed.
@@ -184,8 +188,8 @@ impl<'a> Labels<'a> {
     /// Returns the texts of all keys of a label, in the order of the keys.
     pub(crate) fn texts(&self, row: &Row, label: Label) -> Vec<&'a str> {
         let mut all: Vec<_> = self.all(row, label).collect();
-        all.sort_unstable();
-        all.into_iter().filter_map(|it| it.1).collect()
+        all.sort_unstable_by(|&a, &b| self.precedence(a, b));
+        all.into_iter().filter_map(|it| self.text_of(it.1)).collect()
     }
 
     /// Zipkin and some proxies send numbers as text.

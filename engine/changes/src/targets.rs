@@ -43,6 +43,47 @@ fn named_by(spans: &Spans, id: AttributeId) -> Option<(usize, TargetForm, &str)>
     Some((at, form, form.name(value)?))
 }
 
+/// The attributes that may name a target.
+struct Naming<'a> {
+    spans: &'a Spans,
+    /// Per attribute: the precedence and the form of its key.
+    keys: Vec<Option<(u8, TargetForm)>>,
+}
+
+impl<'a> Naming<'a> {
+    fn new(spans: &'a Spans) -> Self {
+        let mut known: HashMap<StoredKey, (u8, TargetForm)> = HashMap::new();
+        for (at, (name, form)) in (0_u8..).zip(naming_keys()) {
+            if let Some(name) = spans.find_text(name) {
+                known.entry(StoredKey::Span(name)).or_insert((at, form));
+            }
+        }
+        let key = |id: u32| known.get(&spans.stored_key(AttributeId(id))).copied();
+        Self { spans, keys: (0..spans.attribute_count()).map(key).collect() }
+    }
+
+    /// Returns the target that a span names. A URL is parsed only if no earlier key has a name.
+    /// `found` is working memory.
+    fn target_of(
+        &self,
+        row: &Row,
+        found: &mut Vec<(u8, TargetForm, AttributeId)>,
+    ) -> Option<&'a str> {
+        let spans = self.spans;
+        let ids = spans.attributes_of(row).iter();
+        found.clear();
+        found.extend(ids.filter_map(|&id| self.keys[id.0 as usize].map(|it| (it.0, it.1, id))));
+        found.sort_unstable_by_key(|it| it.0);
+        found.chunk_by(|a, b| a.0 == b.0).find_map(|same| {
+            let names = same.iter().filter_map(|&(_, form, id)| match spans.value(id) {
+                Value::Text(value) => form.name(value),
+                _ => None,
+            });
+            names.min()
+        })
+    }
+}
+
 /// Some drivers record only the socket. That of an HTTP call may lead to a proxy.
 fn port_label(labels: &Labels<'_>, row: &Row) -> Label {
     let has_only_socket = matches!(row.kind, Kind::Client | Kind::Producer)
@@ -59,17 +100,12 @@ fn port(labels: &Labels<'_>, row: &Row) -> Option<u16> {
 /// has one only if the host is called on several.
 pub(crate) fn set_addresses(spans: &mut Spans) {
     let labels = Labels::new(spans);
-    let naming: HashSet<StoredKey> =
-        naming_keys().filter_map(|it| spans.find_text(it.0)).map(StoredKey::Span).collect();
-    let name = |id: AttributeId| {
-        if naming.contains(&spans.stored_key(id)) { named_by(spans, id) } else { None }
-    };
-    let names: Vec<_> = (0..spans.attribute_count()).map(AttributeId).map(name).collect();
+    let naming = Naming::new(spans);
+    let mut found = Vec::new();
     let mut hosts: HashMap<&str, BTreeMap<Option<u16>, Vec<usize>>> = HashMap::new();
     for (at, row) in spans.rows.iter().enumerate() {
-        let found = spans.attributes_of(row).iter().filter_map(|id| names[id.0 as usize]);
         if !matches!(row.kind, Kind::Server | Kind::Consumer)
-            && let Some((_, name)) = found.map(|it| (it.0, it.2)).min()
+            && let Some(name) = naming.target_of(row, &mut found)
         {
             let (host, own) = split_port(name);
             let port = own.or_else(|| port(&labels, row)).filter(|it| !matches!(it, 80 | 443));
