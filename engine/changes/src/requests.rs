@@ -1,5 +1,7 @@
 //! Tells user requests from the other traces of a system.
 
+use std::cell::OnceCell;
+
 use hashbrown::{HashMap, HashSet};
 use skein_traceql::Kind;
 
@@ -86,7 +88,11 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
             linked.insert(nodes[root].operation);
         }
     }
-    let polls: Vec<bool> = forest.operations.iter().map(|it| wording::is_polling(it.1)).collect();
+    // Few operations are roots whose names matter.
+    let known_polls: Vec<OnceCell<bool>> = vec![OnceCell::new(); forest.operations.len()];
+    let polls = |operation: usize| {
+        *known_polls[operation].get_or_init(|| wording::is_polling(forest.operations[operation].1))
+    };
     let kind = |(trace, is_probe): (&Trace, bool)| {
         let root = trace.nodes.start;
         let (row, operation) = (nodes[root].row, nodes[root].operation);
@@ -98,12 +104,12 @@ pub(crate) fn classify<'a>(forest: &Forest<'a>, labels: &Labels<'a>) -> Vec<Trac
             _ if nesting::is_transport(forest, root) => TraceKind::Poll,
             Kind::Server | Kind::Unspecified | Kind::Producer => TraceKind::Request,
             _ if has_links && linked.contains(&operation) => TraceKind::Continuation,
-            _ if polls[operation] && is_alone => TraceKind::Poll,
+            _ if is_alone && polls(operation) => TraceKind::Poll,
             Kind::Consumer => TraceKind::Request,
             _ if servers.is_empty() || senders.contains(&sort(root)) => TraceKind::Request,
             Kind::Client if servers.contains(&forest.service_number(root)) => TraceKind::Poll,
             Kind::Client => TraceKind::Job,
-            _ if polls[operation] || servers.contains(&forest.service_number(root)) => {
+            _ if polls(operation) || servers.contains(&forest.service_number(root)) => {
                 TraceKind::Job
             }
             // Manual instrumentation often leaves its requests with the default kind.
