@@ -1,11 +1,14 @@
 //! Spans as trees. Traces, spans, services and operations are numbered in an order that depends only
 //! on their content.
 
+mod family;
+
 use std::{cmp::Ordering, ops::Range};
 
 use hashbrown::{HashMap, HashSet};
 use skein_traceql::Kind;
 
+use self::family::{Descent, Family};
 use crate::{
     answers::Operation,
     source::trace_rank,
@@ -127,6 +130,8 @@ impl<'a> Forest<'a> {
             transports: pairs.iter().map(|it| wording::is_transport(spans.text(it.1))).collect(),
         };
         let mut members: Vec<Member<'a>> = Vec::new();
+        let mut family = Family::default();
+        let mut stack = Vec::new();
         for trace in runs.chunk_by(|a, b| a.1 == b.1) {
             members.clear();
             members.extend(trace.iter().flat_map(|run| run.2).map(|row| Member {
@@ -136,36 +141,33 @@ impl<'a> Forest<'a> {
             }));
             members.sort_unstable_by(|a, b| a.id.cmp(&b.id).then_with(|| a.cmp_copies(b)));
             members.dedup_by_key(|it| it.id);
-            forest.add_trace(&members);
+            forest.add_trace(&members, &mut family, &mut stack);
         }
         forest
     }
 
     /// Adds the spans of a trace, which are in the order of their ids. Spans whose parents form a
-    /// circle are below no root, and are left out.
-    fn add_trace(&mut self, members: &[Member<'a>]) {
+    /// circle are below no root, and are left out. `family` and the empty `stack` are working memory.
+    fn add_trace(
+        &mut self,
+        members: &[Member<'a>],
+        family: &mut Family,
+        stack: &mut Vec<(usize, Option<usize>)>,
+    ) {
         let place =
             |id: SpanId| members.binary_search_by_key(&u64::from_be_bytes(id), |it| it.id).ok();
-        let mut family: Vec<(Option<usize>, (bool, u64), usize)> = (members.iter().enumerate())
-            .map(|(at, &Member { row, .. })| {
-                let parent = place(row.parent_id).filter(|&parent| parent != at);
-                let parent = parent.filter(|_| row.parent_id != [0; 8]);
-                // The server span comes right after its client span, before steps such as a DNS lookup.
-                let is_step = parent
-                    .map(|it| members[it].row)
-                    .is_some_and(|it| it.kind == Kind::Client && !enters(it, row));
-                (parent, (is_step, row.start_unix_nano), at)
-            })
-            .collect();
-        family.sort_unstable();
-        let children = |parent: Option<usize>| {
-            let from = family.partition_point(|child| child.0 < parent);
-            let to = from + family[from..].iter().take_while(|child| child.0 == parent).count();
-            family[from..to].iter().rev().map(|child| child.2)
-        };
+        family.fill(members.iter().enumerate().map(|(at, &Member { row, .. })| {
+            let parent = place(row.parent_id).filter(|&parent| parent != at);
+            let parent = parent.filter(|_| row.parent_id != [0; 8]);
+            // The server span comes right after its client span, before steps such as a DNS lookup.
+            let is_step = parent
+                .map(|it| members[it].row)
+                .is_some_and(|it| it.kind == Kind::Client && !enters(it, row));
+            Descent { parent, is_step, start_unix_nano: row.start_unix_nano }
+        }));
 
         let first = self.nodes.len();
-        let mut stack: Vec<(usize, Option<usize>)> = children(None).map(|at| (at, None)).collect();
+        stack.extend(family.children(None).rev().map(|at| (at, None)));
         while let Some((at, parent)) = stack.pop() {
             let Member { row, operation, .. } = members[at];
             let node = self.nodes.len();
@@ -188,7 +190,7 @@ impl<'a> Forest<'a> {
                 end: node + 1,
                 entry,
             });
-            stack.extend(children(Some(at)).map(|child| (child, Some(node))));
+            stack.extend(family.children(Some(at)).rev().map(|child| (child, Some(node))));
         }
         let nodes = first..self.nodes.len();
         for node in nodes.clone().rev() {
