@@ -133,10 +133,10 @@ impl Counts {
     pub(crate) async fn in_steps(source: &dyn Source, steps: Steps) -> Result<Self> {
         let mut counts = Self::empty(steps);
         let mut found = source.counts(steps).await?.into_iter().peekable();
-        while let Some(mut first) = found.next() {
-            let service = std::mem::take(&mut first.service);
-            let name = std::mem::take(&mut first.name);
-            let operation = Operation { service: service.clone(), operation: folded(&name) };
+        while let Some(first) = found.next() {
+            let service = first.service.clone();
+            let name = first.name.clone();
+            let operation = Operation { service: service.to_string(), operation: folded(&name) };
             let own = counts
                 .operations
                 .entry(operation)

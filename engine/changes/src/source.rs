@@ -1,6 +1,6 @@
 //! The two reads through which the analysis gets its data.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use skein_base::{error::Result, time::Window};
@@ -113,9 +113,9 @@ impl Steps {
 #[derive(Debug, Clone, PartialEq)]
 pub struct CountSeries {
     /// The name of the service.
-    pub service: String,
+    pub service: Arc<str>,
     /// The name of the spans.
-    pub name: String,
+    pub name: Arc<str>,
     /// Whether their status is `error`.
     pub failed: bool,
     /// The upper bound of their durations, a power of two.

@@ -232,14 +232,15 @@ impl CountTable {
         let mut series: Vec<CountSeries> = Vec::new();
         for (service, own) in self.services {
             for (name, cells) in own.operations() {
+                let name: Arc<str> = name.into();
                 let first = series.len();
                 let mut places: [Option<usize>; OUTCOMES] = [None; OUTCOMES];
                 for &(cell, count) in cells.counted() {
                     let outcome = outcome_of(cell);
                     let place = *places[usize::from(outcome)].get_or_insert_with(|| {
                         series.push(CountSeries {
-                            service: service.to_string(),
-                            name: name.to_owned(),
+                            service: service.clone(),
+                            name: name.clone(),
                             failed: outcome >> BUCKET_BITS == 1,
                             duration_nanos_max: 1 << (outcome % (1 << BUCKET_BITS)),
                             counts: vec![0; len],
