@@ -1,21 +1,18 @@
 //! The span counts of one operation, by step, status and size of duration.
 
-use super::sort::sorted_by_code;
-
 /// A step and, in the low bits, an *outcome*: the error flag and the duration bucket.
 pub(super) type Cell = u16;
 pub(super) const BUCKET_BITS: u32 = 6;
 const OUTCOME_BITS: u32 = BUCKET_BITS + 1;
 pub(super) const OUTCOMES: usize = 1 << OUTCOME_BITS;
-const STEPS_MAX: usize = 1 << (Cell::BITS - OUTCOME_BITS);
 
 /// Pending spans are counted once there are this many, which bounds their memory.
 const PENDING_MAX: usize = 4096;
 /// The cells of other operations are merged once there are this many. A merge copies them, and no
 /// memory is reserved for the copies.
 const UNMERGED_MAX: usize = 32_768;
-/// For fewer spans, a counting sort spends most of its time on empty counters.
-const COUNTING_SORT_MIN: usize = 256;
+/// Fewer spans are sorted in less time than it takes to clear a counter for each cell.
+const COUNTERS_SPANS_MIN: usize = 128;
 
 /// `bucket` is the exponent of the duration's upper bound.
 pub(super) fn cell_of(step: usize, failed: bool, bucket: usize) -> Cell {
@@ -74,13 +71,12 @@ impl Cells {
 
     pub(super) fn count_pending(&mut self) {
         let mut pending = std::mem::take(&mut self.pending);
-        if pending.len() < COUNTING_SORT_MIN {
+        if pending.len() < COUNTERS_SPANS_MIN {
             pending.sort_unstable();
+            self.merge(pending.chunk_by(|a, b| a == b).map(|same| (same[0], same.len() as u64)));
         } else {
-            pending = sorted_by_code(&pending, OUTCOMES, |cell| usize::from(outcome_of(cell)));
-            pending = sorted_by_code(&pending, STEPS_MAX, step_of);
+            self.merge(histogram(&pending));
         }
-        self.merge(pending.chunk_by(|a, b| a == b).map(|same| (same[0], same.len() as u64)));
     }
 
     fn merge(&mut self, cells: impl IntoIterator<Item = (Cell, u64)>) {
@@ -113,6 +109,28 @@ impl Cells {
     }
 }
 
+/// Returns the distinct cells, ascending, and how often each occurs.
+fn histogram(cells: &[Cell]) -> Vec<(Cell, u64)> {
+    const WORD_BITS: usize = u64::BITS as usize;
+    let end = cells.iter().copied().max().map_or(0, |last| usize::from(last) + 1);
+    let mut counts = vec![0_u32; end];
+    // An operation has few of the possible outcomes, so a bitmap finds the counters that are in use.
+    let mut used = vec![0_u64; end.div_ceil(WORD_BITS)];
+    for cell in cells.iter().copied().map(usize::from) {
+        counts[cell] += 1;
+        used[cell / WORD_BITS] |= 1 << (cell % WORD_BITS);
+    }
+    let mut found = Vec::with_capacity(used.iter().map(|it| it.count_ones() as usize).sum());
+    for (word, mut bits) in used.into_iter().enumerate() {
+        while bits != 0 {
+            let cell = word * WORD_BITS + bits.trailing_zeros() as usize;
+            found.push((cell as Cell, u64::from(counts[cell])));
+            bits &= bits - 1;
+        }
+    }
+    found
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -124,7 +142,7 @@ mod tests {
         let cell = |at: usize| cell_of(at * 37 % 121, at.is_multiple_of(5), at * 11 % 64);
         let mut expected: BTreeMap<Cell, u64> = BTreeMap::new();
         let mut operations = Vec::new();
-        for spans in [0, 1, COUNTING_SORT_MIN - 1, COUNTING_SORT_MIN, 3 * PENDING_MAX + 7] {
+        for spans in [0, 1, COUNTERS_SPANS_MIN - 1, COUNTERS_SPANS_MIN, 3 * PENDING_MAX + 7] {
             let mut cells = Cells::default();
             for at in 0..spans {
                 cells.add_spans([cell(at)]);
