@@ -160,10 +160,10 @@ test("the steps of services come from lists or from rows, and add up", () => {
       step_p95_nanos: p95,
     };
   };
-  const rows = [listed("", [3, 1, 3], "60,30,60", "6,0,0", "5,7,9"), listed("b", [1, 4], "90,600", "30,1", ",2")];
+  const rows = [listed("", [3, 1], "120,30", "6,0", "5,7"), listed("b", [1, 4], "90,600", "30,1", ",2")];
   const all = servicesOf(plan, rows);
   assert.deepEqual(lineOf(all[0].steps, "perSecond"), [0.5, 0, 2]);
-  assert.deepEqual(lineOf(all[0].steps, "p95"), [7, Number.NaN, Number.NaN]);
+  assert.deepEqual(lineOf(all[0].steps, "p95"), [7, Number.NaN, 5]);
   assert.deepEqual(overallSteps(all), [
     { perSecond: 2, errorRatio: 0.25 },
     undefined,

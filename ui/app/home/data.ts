@@ -214,13 +214,15 @@ function fromSpans(plan: Plan): string {
   const { grid, stepMs } = plan;
   const { stored, key, alias, where } = grouping(plan);
   const step = `INTERVAL '${stepMs} milliseconds'`;
-  // Replacing nulls is slow, so it is done for each step and not for each span.
+  const steps = `SELECT ${stored ?? key} AS ${stored ? "grouped" : alias}, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) AS step_start, ${SKETCH} AS sketch
+    FROM ${entries(plan)}${where} GROUP BY 1, 4`;
+  // A missing name and an empty one are one group. Replacing nulls is slow, so it is done for each step and not for each span.
+  const merged = `SELECT coalesce(CAST(grouped AS VARCHAR), '') AS ${alias}, sum(calls)::BIGINT AS calls, sum(errors)::BIGINT AS errors, step_start, percentile_sketch(sketch) AS sketch
+  FROM (${steps}) GROUP BY 1, 4`;
   return `SELECT ${alias}, sum(calls) AS calls, sum(errors) AS errors, ${percentiles("percentile_sketch(sketch)")},
   array_agg(step_start) AS step_starts, array_agg(calls) AS step_calls, array_agg(errors) AS step_errors,
   array_agg(sketch_percentile(sketch, 0.95)) AS step_p95_nanos
-FROM (SELECT ${stored ? "coalesce(CAST(grouped AS VARCHAR), '')" : "grouped"} AS ${alias}, calls, errors, step_start, sketch
-  FROM (SELECT ${stored ?? key} AS grouped, ${COUNTS}, date_bin(${step}, start_time, ${time(grid.from)}) AS step_start, ${SKETCH} AS sketch
-    FROM ${entries(plan)}${where} GROUP BY 1, 4))
+FROM (${stored ? merged : steps})
 GROUP BY ${alias}`;
 }
 
@@ -275,13 +277,9 @@ export async function services(plan: Plan, signal: AbortSignal, name?: QueryName
 export function servicesOf({ grid, stepMs, isExact }: Plan, rows: Row[]): Service[] {
   const length = (grid.to - grid.from) / stepMs;
   const addStep = ({ steps }: Service, start: number, own: Pick<Step, "calls" | "errors" | "p95">) => {
+    const { calls, errors, p95 } = own;
     const at = Math.round((start - grid.from) / stepMs);
     if (at < 0 || at >= length) return;
-    // A missing name and an empty one are one service, and each lists its steps. Percentiles cannot be added.
-    const other = steps[at];
-    const calls = own.calls + (other?.calls ?? 0);
-    const errors = own.errors + (other?.errors ?? 0);
-    const p95 = other ? Number.NaN : own.p95;
     steps[at] = { calls, errors, p95, perSecond: calls / (stepMs / 1000), errorRatio: errors / calls };
   };
   const serviceOf = (row: Row) => {
