@@ -140,7 +140,7 @@ impl Candidates {
         merged(left)
     }
 
-    /// Returns false if the pages have no half of the substring, and so no match either.
+    /// Returns false if the pages have no half of the substring. Then no range and no seam needs a search.
     pub fn has_halves(&self) -> bool {
         !self.halves.is_empty()
     }
