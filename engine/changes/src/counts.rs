@@ -50,7 +50,7 @@ impl OperationCounts {
     }
 
     fn add(&mut self, series: CountSeries) {
-        // This reuses the allocation, of which a large tenant has tens of thousands.
+        // Convert the vector in place, because a large tenant has tens of thousands of series.
         let mut counts: Vec<f64> = series.counts.into_iter().map(|count| count as f64).collect();
         counts.resize(self.all.len(), 0.0);
         add_each(&mut self.all, &counts);

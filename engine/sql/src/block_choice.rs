@@ -195,7 +195,9 @@ fn is_bounded_by_arguments(plan: &LogicalPlan) -> bool {
 /// knows which columns they use.
 fn need_of_one_table(plan: &LogicalPlan, state: &SessionState) -> Option<BlockNeed> {
     use LogicalPlan::{Aggregate, Limit, Projection, Sort, SubqueryAlias};
-    let (mut node, mut named, mut takes_all) = (plan, HashSet::<String>::new(), true);
+    let mut node = plan;
+    let mut named = HashSet::<String>::new();
+    let mut takes_all = true;
     let mut may_drop_columns = false;
     let filter = loop {
         let mut has_subquery = false;

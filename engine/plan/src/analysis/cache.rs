@@ -102,7 +102,7 @@ impl<'a> AnalysisCache<'a> {
 
     /// Returns the part of a name that says which reads share the entry.
     fn sort_of(&self, steps: Steps) -> String {
-        // The same time yesterday must not displace the steps of the window.
+        // Include the day, so that yesterday's counts do not overwrite the entry of the current window.
         let days_before =
             self.window.start_seconds.saturating_sub(steps.start_seconds) / DAY_SECONDS;
         format!("{}s {days_before}d", steps.step_seconds)

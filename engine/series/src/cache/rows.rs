@@ -37,7 +37,7 @@ pub struct RowsSlot {
 
 impl RowsSlot {
     /// Returns the place for the rows of `queried`. `shape` must have all else that they depend on (PC-1).
-    /// `excludes_whole_traces` is false if `queried` leaves out only some spans of a trace.
+    /// `excludes_whole_traces` must be true only if no excluded row range splits a trace.
     pub fn new(queried: QueriedGroup<'_>, shape: &str, excludes_whole_traces: bool) -> Self {
         let key = Key {
             shape: shape.into(),
@@ -93,7 +93,7 @@ impl RowsSlot {
 pub struct TraceRun {
     /// The position in the row group of any span of the first such trace.
     pub first_span: u32,
-    /// The same for the last such trace. It is not less than `first_span`.
+    /// The position in the row group of any span of the last such trace. At least `first_span`.
     pub last_span: u32,
     /// The number of rows.
     pub rows: u32,

@@ -380,7 +380,7 @@ async fn a_search_of_many_keys_finds_large_and_small_values() {
     const SPANS: usize = 60;
     const KEYS: usize = 40;
     let mut random = Random::new(seed("a_search_of_many_keys_finds_large_and_small_values"));
-    // Each key has three values, of which one is too small for the heap.
+    // Each key has three values. The shortest is stored in the column instead of the heap.
     let values: Vec<[String; 3]> =
         (0..KEYS).map(|_| [200, 40, 1].map(|words| random_text(&mut random, words))).collect();
     let mut builder = SpanBuilder::default();
